@@ -12,6 +12,8 @@ mod decommission;
 pub mod gc;
 pub mod node;
 pub mod paxos;
+mod quorum;
 pub mod repair;
 pub mod replica;
 mod report;
+mod task;

@@ -38,7 +38,7 @@ use shoal_storage::{LockLease, RowKey};
 
 use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
-use crate::coordinator::{ClusterView, PendingHandoff};
+use crate::quorum::{ClusterView, PendingHandoff};
 
 /// The requests for which this node proposes. `T` is the node's name for a request.
 #[derive(Debug)]

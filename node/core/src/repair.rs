@@ -1,5 +1,5 @@
 //! Repair: anti-entropy, hinted handoff, and restoring rows that cannot be read. Read repair is a part of each read,
-//! in `coordinator::read::read_repair`.
+//! in `quorum::read::read_repair`.
 //!
 //! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
 //! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and

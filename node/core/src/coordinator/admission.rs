@@ -14,7 +14,7 @@ use shoal_protocol::error::{RequestError, Resource};
 
 use self::queued::PendingCall;
 use super::batch::Batch;
-use super::op::Op;
+use crate::quorum::op::Op;
 use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
 use crate::admission::{QUANTUM_BYTES, SWEEP_EVERY, WatchDemand};
 

@@ -9,7 +9,7 @@ use shoal_protocol::time::Instant;
 
 use super::admission::size;
 use super::confirming::Unconfirmed;
-use super::op::Op;
+use crate::quorum::op::Op;
 use super::watch::shared::{READ_WITHIN, SharedPollId};
 use super::{ClusterView, Coordinator, Effect, Step};
 use crate::admission::{Account, Reservation};

@@ -3,7 +3,7 @@
 
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
-use super::op::Op;
+use crate::quorum::op::Op;
 use super::{Coordinator, RunningOp};
 use crate::admission::Audit;
 

@@ -12,7 +12,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::sorted::SortedMap;
 
-use super::op::Op;
+use crate::quorum::op::Op;
 
 #[derive(Clone, Debug, Default)]
 pub struct CoordinatorMetrics {

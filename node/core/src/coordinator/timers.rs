@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_protocol::time::Instant;
 
-use super::op::Op;
+use crate::quorum::op::Op;
 use super::{ClusterView, Coordinator, Effect, OP_BYTES, RunningOp, overloaded};
 use crate::admission::QUANTUM_BYTES;
 

@@ -13,7 +13,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 
 use crate::admission::{PEER_REQUEST_BYTES, Shares};
-use crate::coordinator::PendingHandoff;
+use crate::quorum::PendingHandoff;
 
 #[derive(Debug)]
 pub(super) struct OpenVotes {

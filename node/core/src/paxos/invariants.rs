@@ -43,7 +43,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::cluster::ring::Rings;
-    use crate::coordinator::ClusterView;
+    use crate::quorum::ClusterView;
     use crate::paxos::poll::Poll;
     use crate::paxos::queue::KeyQueue;
     use crate::paxos::{ProposalRequest, ProposerInput, StoredResultLimits};

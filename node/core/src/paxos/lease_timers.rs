@@ -14,7 +14,7 @@ use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use shoal_storage::{LockLease, RowKey};
 
 use super::lease_ages::ending_age;
-use crate::coordinator::ClusterView;
+use crate::quorum::ClusterView;
 
 #[derive(Debug, Default)]
 pub(super) struct LeaseTimers {

@@ -13,7 +13,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 use shoal_storage::rules::Rule;
 
-use crate::coordinator::{ClusterView, Tally, WriteAcks, majorities};
+use crate::quorum::{ClusterView, Tally, WriteAcks, majorities};
 
 #[derive(Debug)]
 pub(super) struct Poll {

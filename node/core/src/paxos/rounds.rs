@@ -27,7 +27,7 @@ use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
 use super::{Moment, OutgoingVoteRequest, Proposer, ProposerEffect};
-use crate::coordinator::{PendingHandoff, VIEW_RETRY};
+use crate::quorum::{PendingHandoff, VIEW_RETRY};
 
 /// What the proposer keeps of keys between their rounds.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
 use crate::admission::{Audit, Backlog, CountedRequest, QUANTUM_BYTES, Reservation, SWEEP_EVERY};
-use crate::coordinator::op::Op;
+use crate::quorum::op::Op;
 use crate::coordinator::{Call, ClusterView, Coordinator, Effect, OVERLOADED, OpId, ReplySlot};
 
 #[derive(Debug)]

@@ -1,0 +1,90 @@
+//! Requests that replicas have not responded to when their operation ends.
+//!
+//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The requests of a watch are
+//! cancelled or no longer sent, like those of a read or a write. The pages of a scan count against the client's share until they
+//! arrive, but never with more than the scan had reserved.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::RequestId;
+use shoal_protocol::time::Instant;
+
+use crate::admission::{Audit, RESPONSE_WITHIN, Reservation};
+use crate::quorum::op::Op;
+use crate::coordinator::{ClusterView, Coordinator, OpId, OutgoingRequest, RunningOp};
+
+/// The pages that replicas still read for scans that were given up, each with the time until which it counts.
+#[derive(Debug, Default)]
+pub(crate) struct AbandonedPages(BTreeMap<RequestId, (Instant, Reservation)>);
+
+impl AbandonedPages {
+    pub(crate) fn on_response(&mut self, request_id: RequestId) {
+        self.0.remove(&request_id);
+    }
+
+    pub(crate) fn tick(&mut self, now: Instant) {
+        self.0.retain(|_, (until, _)| now < *until);
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.0.values().map(|(until, _)| *until).min()
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for (_, page) in self.0.values() {
+            audit.add_reservation(page);
+        }
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Cancels the requests that a watch has made under an earlier view. It asks again, and they would wait for minutes.
+    pub(crate) fn abandon_outdated_poll(&mut self, around: ClusterView<'_>, id: OpId) {
+        if self.ops.get(&id).is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != around.view)
+            && let Some(entry) = self.ops.remove(&id)
+        {
+            self.abandon_requests(around.now.instant, &entry);
+            self.ops.insert(id, entry);
+        }
+    }
+
+    /// Gives up the open replica requests of an operation that has ended.
+    pub(crate) fn abandon_requests(&mut self, now: Instant, ended: &RunningOp<T>) {
+        let is_late = ended.deadline <= now && !ended.op.is_watch();
+        let is_abandoned = is_late || ended.origin.is_some();
+
+        let open: Vec<_> = ended
+            .request_ids
+            .iter()
+            .filter_map(|request_id| Some((*request_id, self.in_flight.remove(request_id)?)))
+            .collect();
+        let page_bytes = self.budget.merged_response_bytes() / open.len().max(1);
+        for (request_id, sent) in open {
+            self.metrics.of(sent.to).late += u64::from(is_late);
+            if let Op::Watch(watch) = &ended.op
+                && sent.waits_for_changes
+            {
+                self.next_id += 1;
+                let request = watch.cancellation(request_id);
+                let request_id = RequestId(self.next_id);
+                self.unsent.push_back(OutgoingRequest {
+                    to: sent.to,
+                    request_id,
+                    deadline: now,
+                    request,
+                    partition: None,
+                    tenant: Some(ended.reservation.account().tenant()),
+                    follows_bulk: false,
+                    horizon: sent.horizon,
+                    caller: ended.caller,
+                });
+            } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)) {
+                self.flow.withdraw(request_id);
+            } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(request_id) && is_abandoned {
+                let mut page = ended.reservation.account().reservation();
+                page.set(page_bytes);
+                self.abandoned.0.insert(request_id, (now + RESPONSE_WITHIN, page));
+            }
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Requests of backups: one page of the keys that have changed in a partition, and the quorums of pinned reads.
+//!
+//! Shape: all replicas with a position are asked. One that does not respond, has another store or reports a gap is left
+//! out of the response, and the backup follows it no further.
+//! Source: docs/design/backups.md.
+//! Invariant: the replicas of a response are a read quorum in each active layout, or there are none.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::backup::{ChangedKeys, FeedPosition, ListChanges, PeerChanges};
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::sorted::SortedMap;
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use super::size::keys_bytes;
+use super::tally::Tally;
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
+
+/// One request for changed keys, in flight.
+#[derive(Debug)]
+pub(crate) struct ChangeListing {
+    keyspace: KeyspaceId,
+    partition: Partition,
+    r: Option<u8>,
+    tally: Tally,
+    /// The replicas that have not responded, each with the client's position.
+    waiting: SortedMap<NodeId, Option<FeedPosition>>,
+    /// Those of them that must be asked, or asked again.
+    unasked: BTreeSet<NodeId>,
+    /// The replicas that can be read, with or without a position.
+    readable: Vec<NodeId>,
+    /// When to go on without silent replicas, if the others are a quorum.
+    patient_until: Instant,
+    /// `None` once the client has its response.
+    page: Option<ChangedKeys>,
+}
+
+impl ChangeListing {
+    pub(crate) fn new(around: ClusterView<'_>, list: ListChanges) -> Result<Self, RequestError> {
+        let ListChanges { keyspace, partition: index, after, r } = list;
+        let spec = validate::keyspace(around, keyspace)?.spec;
+        if index >= PARTITIONS_COUNT {
+            return Err(RequestError::BadRequest { reason: "no such partition".into() });
+        }
+        validate::no_replies(r.filter(|_| spec.is_consistent()))?;
+
+        let partition = Partition { class: spec.class, index };
+        let readable = around.readable_replicas(partition);
+        let waiting: SortedMap<_, _> = match after {
+            Some(after) => {
+                after.into_iter().filter(|at| readable.contains(&at.node)).map(|at| (at.node, Some(at))).collect()
+            }
+            None => readable.iter().map(|node| (*node, None)).collect(),
+        };
+        Ok(Self {
+            keyspace,
+            partition,
+            r,
+            tally: validate::quorum(around.rings, partition, r, |numbers| numbers.r)?.0,
+            unasked: waiting.keys().copied().collect(),
+            waiting,
+            readable,
+            patient_until: around.now.instant,
+            page: Some(ChangedKeys { finished: true, ..ChangedKeys::default() }),
+        })
+    }
+
+    pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
+        let now = cx.around.now.instant;
+        self.patient_until = now + cx.deadline.since(now) / 2;
+        self.woken(cx)
+    }
+
+    /// Sends the requests that are due, and responds if the time for silent replicas is over.
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        for node in std::mem::take(&mut self.unasked) {
+            let after = self.waiting.get(&node).copied().flatten().map(|position| position.lsn);
+            let request = PeerChanges { partition: self.partition, keyspace: self.keyspace, after };
+            cx.send_request(node, ReplicaRequest::ChangedKeys(request));
+        }
+        if cx.around.now.instant < self.patient_until {
+            cx.wake_at(self.patient_until);
+        }
+        self.advance(cx)
+    }
+
+    /// Adds the quorums of newly active layouts.
+    pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
+        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
+            self.tally.also(tally);
+        }
+    }
+
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if response == PeerResponse::Refused(Refusal::UnknownView) {
+            self.unasked.insert(from);
+            cx.exchange_metadata(from);
+            cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+            return Step::Pending;
+        }
+        if let PeerResponse::Refused(
+            Refusal::Overloaded { resource, retry_after_ms }
+            | Refusal::Request(RequestError::Overloaded { resource, retry_after_ms }),
+        ) = response
+        {
+            return self.fail(RequestError::Overloaded { resource, retry_after_ms });
+        }
+        let PeerResponse::ChangedKeys { store, found } = response else { return self.lost(cx, from) };
+
+        let is_same_store = |after: FeedPosition| after.store == store || Rule::PositionsNameTheirStores.is_broken();
+        if self.waiting.remove(&from).is_some_and(|after| after.is_none_or(is_same_store))
+            && let (Some(page), Some(lsn)) = (&mut self.page, found.next)
+        {
+            self.tally.count_response(from);
+            page.next.push(FeedPosition { node: from, store, lsn });
+            page.finished &= found.finished;
+            page.keys.extend(found.keys);
+        }
+        self.advance(cx)
+    }
+
+    /// Continues without `node`, which will not respond.
+    pub(crate) fn lost(&mut self, cx: &OpContext<'_>, node: NodeId) -> Step {
+        self.waiting.remove(&node);
+        self.readable.retain(|other| *other != node);
+        self.advance(cx)
+    }
+
+    /// Ends the request at its deadline.
+    pub(crate) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
+        let silent = std::mem::take(&mut self.waiting);
+        self.readable.retain(|node| !silent.contains_key(node));
+        self.advance(cx)
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.page.as_ref().map_or(0, |page| keys_bytes(&page.keys))
+    }
+
+    pub(crate) const fn is_finished(&self) -> bool {
+        self.page.is_none()
+    }
+
+    fn advance(&mut self, cx: &OpContext<'_>) -> Step {
+        let has_quorum = self.tally.responses_count() >= self.tally.needed();
+        if !self.waiting.is_empty() && (!has_quorum || cx.around.now.instant < self.patient_until) {
+            return Step::Pending;
+        }
+        // An outage must not look like a gap, after which the backup would read the whole partition.
+        let (replied, needed) = self.tally.reach(|node| self.readable.contains(node));
+        if replied < needed {
+            return self.fail(RequestError::Unavailable { replied, needed });
+        }
+
+        let Some(mut page) = self.page.take() else { return Step::Pending };
+        if !has_quorum && !Rule::FeedsNeedQuorum.is_broken() {
+            page = ChangedKeys::default();
+        }
+        page.keys.sort_unstable();
+        page.keys.dedup();
+        page.next.sort_by_key(|position| position.node);
+        Step::Respond(Ok(ClientResponse::ChangedKeys(page)))
+    }
+
+    fn fail(&mut self, error: RequestError) -> Step {
+        self.page.take().map_or(Step::Pending, |_| Step::Respond(Err(error)))
+    }
+}
+
+/// Returns a tally that needs each of the pinned replicas. Fails if one of them cannot be read.
+pub(super) fn all_of(around: ClusterView<'_>, partition: Partition, pinned: &[NodeId]) -> Result<Tally, RequestError> {
+    let mut replicas = around.readable_replicas(partition);
+    replicas.retain(|node| pinned.contains(node));
+    let (replied, needed) = (saturating_u8(replicas.len()), saturating_u8(pinned.len()));
+    if replied < needed {
+        return Err(RequestError::Unavailable { replied, needed });
+    }
+    let is_pinned = needed > 0 && !Rule::BackupReadsArePinned.is_broken();
+    Ok(Tally::new(is_pinned.then(|| (replicas.into(), needed)).into_iter().collect()))
+}

@@ -1,0 +1,271 @@
+//! An operation in flight: passes every event on to the code for its kind. A new kind of request for data
+//! gets a variant here and a file of its own.
+
+use shoal_protocol::access::Rights;
+use shoal_protocol::backup::BackupRequest;
+use shoal_protocol::client::{DataRequest, Get};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, RequestId};
+use shoal_protocol::peer::PeerResponse;
+
+use super::ClusterView;
+use super::backup::ChangeListing;
+use super::batch::Batch;
+use super::confirming::Confirming;
+use super::proposing::Proposing;
+use super::read::Read;
+use super::scan::ScanPages;
+use super::step::{OpContext, Step};
+use super::watch::Watch;
+use super::write::Write;
+
+/// A request that was checked and started.
+#[derive(Debug)]
+pub(crate) enum Op {
+    Read(Box<Read>),
+    Write(Box<Write>),
+    Scan(Box<ScanPages>),
+    Watch(Box<Watch>),
+    Changes(Box<ChangeListing>),
+    Batch(Batch),
+    Proposing(Box<Proposing>),
+    Confirming(Box<Confirming>),
+}
+
+impl Op {
+    /// Checks a request and creates its operation. `start_batch` creates the operation of a batch.
+    pub(crate) fn new(
+        around: ClusterView<'_>,
+        session: Actor,
+        rights: &Rights,
+        request: DataRequest,
+    ) -> Result<Self, RequestError> {
+        let is_consistent = |id| around.keyspaces.get(&id).is_some_and(|info| info.spec.is_consistent());
+        match request {
+            DataRequest::Get(get) if is_consistent(get.place.keyspace) => {
+                Proposing::of_get(around, get).map(|read| Self::Proposing(Box::new(read)))
+            }
+            DataRequest::Propose(proposal) => Proposing::new(around, proposal).map(|op| Self::Proposing(Box::new(op))),
+            DataRequest::Get(get) => Read::new(around, get).map(|read| Self::Read(Box::new(read))),
+            DataRequest::GetPart(get, footprint) => {
+                Read::partial(around, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
+            }
+            DataRequest::Write(write) => Write::bound(around, session, write).map(|write| Self::Write(Box::new(write))),
+            DataRequest::Operate(operate) => Write::minted(around, operate).map(|write| Self::Write(Box::new(write))),
+            DataRequest::OperateOnCopy(operate) => {
+                Write::minted_for_copy(around, operate).map(|write| Self::Write(Box::new(write)))
+            }
+            DataRequest::Scan(scan) => ScanPages::of_scan(around, scan, None).map(|scan| Self::Scan(Box::new(scan))),
+            DataRequest::Find(find) => ScanPages::of_find(around, rights, *find).map(|scan| Self::Scan(Box::new(scan))),
+            DataRequest::Watch(watch) => Watch::new(around, watch).map(|watch| Self::Watch(Box::new(watch))),
+            DataRequest::Backup(request) => Ok(match *request {
+                BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(around, list)?)),
+                BackupRequest::Scan { scan, pinned } => {
+                    Self::Scan(Box::new(ScanPages::of_scan(around, scan, Some(pinned))?))
+                }
+                BackupRequest::Get { place, r, pinned } => {
+                    let read = Read::new(around, Get { place, r, min_ctx: None })?;
+                    Self::Read(Box::new(read.pin(around, &pinned)?))
+                }
+            }),
+        }
+    }
+
+    /// Returns the read that this operation waits for, if it needs one, or why that read cannot start.
+    pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Result<Self, RequestError>> {
+        let Self::Write(write) = self else { return None };
+        let read =
+            Read::partial(around, write.read_of_whole_key().or_else(|| write.read_before(around))?, write.footprint());
+        Some(read.map(|read| Self::Read(Box::new(read))))
+    }
+
+    /// Returns the partition of a read or a write.
+    pub(crate) fn partition(&self) -> Option<Partition> {
+        match self {
+            Self::Read(read) => Some(read.partition),
+            Self::Write(write) => Some(write.partition),
+            Self::Scan(_)
+            | Self::Watch(_)
+            | Self::Changes(_)
+            | Self::Batch(_)
+            | Self::Proposing(_)
+            | Self::Confirming(_) => None,
+        }
+    }
+
+    /// Returns the keyspace of a watch or a pinned read, if it is a consistent one.
+    pub(crate) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
+        match self {
+            Self::Watch(watch) => watch.unconfirmed_keyspace(),
+            Self::Read(read) => read.unconfirmed_keyspace(),
+            Self::Write(_)
+            | Self::Scan(_)
+            | Self::Changes(_)
+            | Self::Batch(_)
+            | Self::Proposing(_)
+            | Self::Confirming(_) => None,
+        }
+    }
+
+    /// Returns whether this is a read of a backup.
+    pub(crate) fn is_pinned(&self) -> bool {
+        matches!(self, Self::Read(read) if read.is_pinned)
+    }
+
+    /// Returns the next row that the operation needs a read of, with a number for its result. If the client `is_busy`, it
+    /// gets one read at a time.
+    pub(crate) fn begin_read(&mut self, is_busy: bool, response_bytes_max: usize) -> Option<(usize, Get)> {
+        match self {
+            Self::Scan(scan) => scan.begin_read(is_busy, response_bytes_max),
+            Self::Confirming(confirming) => confirming.begin_read(is_busy),
+            Self::Read(_)
+            | Self::Write(_)
+            | Self::Watch(_)
+            | Self::Changes(_)
+            | Self::Batch(_)
+            | Self::Proposing(_) => None,
+        }
+    }
+
+    pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
+        match self {
+            Self::Read(read) => read.start(cx),
+            Self::Write(write) => write.start(cx),
+            Self::Scan(scan) => scan.advance(cx),
+            Self::Watch(watch) => watch.start(cx),
+            Self::Changes(listing) => listing.start(cx),
+            Self::Proposing(proposing) => proposing.send_to_next(cx),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
+        }
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        id: RequestId,
+        response: PeerResponse,
+    ) -> Step {
+        match self {
+            Self::Read(read) => read.on_response(cx, from, response),
+            Self::Write(write) => write.on_response(cx, from, response),
+            Self::Scan(scan) => scan.on_response(cx, id, response),
+            Self::Watch(watch) => watch.on_response(cx, from, id, response),
+            Self::Changes(listing) => listing.on_response(cx, from, response),
+            Self::Proposing(proposing) => proposing.on_response(cx, from, response),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
+        }
+    }
+
+    /// Continues without a response of `node`, because the connection to it is lost.
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+        match self {
+            Self::Read(read) => read.lost(cx, node),
+            Self::Write(write) => write.lost(cx, node),
+            Self::Scan(scan) => scan.lost(cx, node),
+            Self::Watch(watch) => watch.lost(cx, node),
+            Self::Changes(listing) => listing.lost(cx, node),
+            Self::Proposing(proposing) => proposing.lost(cx, node),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
+        }
+    }
+
+    /// Responds to a write at its client's deadline, and lets it go on.
+    pub(crate) fn out_of_time(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if let Self::Write(write) = self { write.out_of_time(cx) } else { Step::Pending }
+    }
+
+    /// Ends the operation at its deadline.
+    pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
+        match self {
+            Self::Read(read) => read.expired(cx),
+            Self::Write(write) => write.expired(cx),
+            Self::Scan(scan) => scan.expired(cx),
+            Self::Watch(watch) => watch.expired(cx),
+            Self::Changes(listing) => listing.expired(cx),
+            Self::Batch(batch) => batch.expired(cx),
+            Self::Proposing(proposing) => proposing.give_up(),
+            Self::Confirming(confirming) => confirming.fail(RequestError::Unavailable { replied: 0, needed: 1 }),
+        }
+    }
+
+    /// Continues the operation at the time that it passed to `OpContext::wake_at`.
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        match self {
+            Self::Read(read) => read.woken(cx),
+            Self::Write(write) => write.woken(cx),
+            Self::Watch(watch) => watch.woken(cx),
+            Self::Changes(listing) => listing.woken(cx),
+            Self::Scan(scan) => scan.woken(cx),
+            Self::Proposing(proposing) => proposing.send_to_next(cx),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
+        }
+    }
+
+    /// Adds the quorums of newly active layouts.
+    pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
+        match self {
+            Self::Read(read) => read.view_changed(cx),
+            Self::Write(write) => write.view_changed(cx),
+            Self::Scan(scan) => scan.view_changed(cx),
+            Self::Watch(watch) => watch.view_changed(cx),
+            Self::Changes(listing) => listing.view_changed(cx),
+            Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => {}
+        }
+    }
+
+    /// Returns whether the operation has responded and waits for no replica.
+    pub(crate) fn is_finished(&self) -> bool {
+        match self {
+            Self::Read(read) => read.is_finished(),
+            Self::Write(write) => write.is_finished(),
+            Self::Scan(scan) => scan.is_finished(),
+            Self::Watch(watch) => watch.is_finished(),
+            Self::Changes(listing) => listing.is_finished(),
+            Self::Batch(batch) => batch.is_finished(),
+            Self::Proposing(proposing) => proposing.is_finished(),
+            Self::Confirming(confirming) => confirming.is_finished(),
+        }
+    }
+
+    /// Returns the bytes of the objects that replicas have shown so far. 0 for a write, which is shown no
+    /// objects, and for a scan, which has reserved memory before it began.
+    pub(crate) fn held_bytes(&self) -> usize {
+        match self {
+            Self::Read(read) => read.held_bytes(),
+            Self::Watch(watch) => watch.held_bytes(),
+            Self::Changes(listing) => listing.held_bytes(),
+            Self::Batch(batch) => batch.held_bytes(),
+            Self::Confirming(confirming) => confirming.held_bytes(),
+            Self::Write(write) => write.held_bytes(),
+            Self::Scan(_) | Self::Proposing(_) => 0,
+        }
+    }
+
+    /// Returns the bytes that handling `response` may have to work on. A small response can begin the merge of large
+    /// objects that other replicas have shown, or a removal that needs the whole context.
+    pub(crate) fn work_bytes(&self, response: &PeerResponse) -> usize {
+        let earlier_bytes = match self {
+            Self::Read(read) => read.held_bytes(),
+            Self::Scan(scan) => scan.unmerged_bytes(),
+            Self::Watch(watch) => watch.unmerged_bytes(),
+            Self::Changes(listing) => listing.held_bytes(),
+            Self::Write(_) | Self::Proposing(_) | Self::Batch(_) | Self::Confirming(_) => 0,
+        };
+        response.shown_bytes().max(earlier_bytes)
+    }
+
+    /// Returns the error for further reads, if this is a batch and its response is full.
+    pub(crate) fn refuses_reads(&self) -> Option<RequestError> {
+        if let Self::Batch(batch) = self { batch.refuses_reads() } else { None }
+    }
+
+    /// Returns whether this is a round of a shared poll, which counts as no client's watch.
+    pub(crate) fn is_round(&self) -> bool {
+        matches!(self, Self::Watch(watch) if watch.is_round())
+    }
+
+    pub(crate) const fn is_watch(&self) -> bool {
+        matches!(self, Self::Watch(_))
+    }
+}

@@ -1,0 +1,400 @@
+//! One page of a scan or a query. A scan is a query without conditions.
+//!
+//! Shape: `selection` checks the request, and `plan` lists the ways to answer it. Under each plan, a `walk` merges the
+//! sorted `feeds` of R replicas of each partition, which bring rows or the entries of an index. `copies` decides on a row
+//! from what the replicas have shown. If that does not suffice, the key gets an ordinary read (`reads`). Matching rows
+//! are sorted into `results`.
+//! The *frontier* is the position up to which the walk has come and all reads have ended. If the walk has the order of
+//! the query, the page can end there at any time. Otherwise it must reach its end within the limits of one page.
+//! Source: docs/design/queries.md.
+//! Invariants: each row of a page is as fresh as a read of its key, but the page is not a snapshot; the
+//! cursor skips a row only if it is too large, and says so; a page's cursor lies beyond that of its request.
+
+mod copies;
+mod feeds;
+mod keys;
+mod plan;
+mod reads;
+mod results;
+pub(crate) mod selection;
+mod walk;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use shoal_protocol::access::Rights;
+use shoal_protocol::client::{ClientResponse, Find, Get, Page, Scan};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::index::WILD_COUNT_MAX;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::query::Query;
+use shoal_protocol::time::{Day, Instant};
+use shoal_storage::invariants::Violation;
+use shoal_storage::rules::Rule;
+
+use self::copies::{Examiner, PageWork, RowCopies, Verdict};
+use self::plan::QueryPlan;
+use self::reads::{Candidate, Reads};
+use self::results::Results;
+use self::selection::{IndexObstacle, Position, Selection};
+use self::walk::{ListWalk, Next};
+use super::{ClusterView, OpContext, Step};
+
+/// One page of a scan or a query in flight.
+#[derive(Debug)]
+pub(crate) struct ScanPages {
+    selection: Selection,
+    /// The plans to try if that of `walk` fails.
+    fallbacks: VecDeque<QueryPlan>,
+    walk: ListWalk,
+    reads: Reads,
+    results: Results,
+    work: PageWork,
+    /// Why an index that could have served the query was passed over.
+    obstacle: IndexObstacle,
+    /// From when on the page ends at its frontier, so that it arrives before the deadline.
+    ends_at: Option<Instant>,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Waits for replicas or reads.
+    Waiting,
+    /// Has more rows to examine in a later loop iteration.
+    Yielding,
+    Responded,
+}
+
+/// Why the walk does not go on now.
+enum Halt {
+    Wait,
+    Yield,
+    /// All rows were examined.
+    End,
+    /// The page ends at the frontier.
+    Full,
+    NextPlan,
+    Unavailable,
+}
+
+impl ScanPages {
+    /// Checks a scan. That of a backup needs the `pinned` replicas in addition to its quorum.
+    pub(crate) fn of_scan(
+        around: ClusterView<'_>,
+        scan: Scan,
+        pinned: Option<Vec<NodeId>>,
+    ) -> Result<Self, RequestError> {
+        let selection = Selection::new(around, Find { scan, query: Query::default(), count: false }, pinned)?;
+        Ok(Self::new(around, selection, VecDeque::new()))
+    }
+
+    /// Checks a query, and chooses among the indexes that `rights` cover.
+    pub(crate) fn of_find(around: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
+        let selection = Selection::new(around, find, None)?;
+        let indexes = around.indexes.get(&selection.scan.keyspace).map_or(&[][..], Vec::as_slice);
+        let mut plans = QueryPlan::by_indexes(&selection, rights, indexes);
+        if selection.named_keys().is_some() && !plans.is_empty() {
+            plans.push_front(QueryPlan::by_rows(&selection));
+        }
+        Ok(Self::new(around, selection, plans))
+    }
+
+    fn new(around: ClusterView<'_>, selection: Selection, mut plans: VecDeque<QueryPlan>) -> Self {
+        plans.push_back(QueryPlan::by_rows(&selection));
+        let first = plans.pop_front().expect("a plan was just added");
+        Self {
+            walk: ListWalk::new(around, first),
+            selection,
+            fallbacks: plans,
+            reads: Reads::default(),
+            results: Results::default(),
+            work: PageWork::default(),
+            obstacle: IndexObstacle::Missing,
+            ends_at: None,
+            state: State::Waiting,
+        }
+    }
+
+    /// Adds the quorums of newly active layouts.
+    pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
+        self.walk.view_changed(cx.around, &self.selection);
+    }
+
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, id: RequestId, response: PeerResponse) -> Step {
+        for position in self.walk.on_response(cx, &self.selection, id, response) {
+            if self.selection.selects(&position) && self.reads.is_new(&position) {
+                self.reads.push(Candidate {
+                    position,
+                    before: self.walk.passed().cloned(),
+                    stored_bytes: 0,
+                    is_wild: true,
+                    shown: None,
+                });
+            }
+        }
+        self.advance(cx)
+    }
+
+    /// Continues without `node`: other replicas are read from the current position on.
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+        self.walk.lost(node);
+        self.advance(cx)
+    }
+
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.walk.woken(cx.around);
+        self.advance(cx)
+    }
+
+    /// Responds at the deadline.
+    pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.is_finished() {
+            return Step::Pending;
+        }
+        // Only a sort among deleted rows gets this far, and an index would not list them.
+        let is_long = self.walk.taken_count() > EXAMINED_ROWS_MAX;
+        self.fail(cx, if is_long { self.selection.needs_index(self.obstacle) } else { self.walk.unavailable() })
+    }
+
+    /// Returns the next key to read, with the number under which `on_read` takes its result.
+    pub(crate) fn begin_read(&mut self, is_busy: bool, bytes_max: usize) -> Option<(usize, Get)> {
+        if self.is_finished() || self.walk.is_probing() {
+            return None;
+        }
+        let is_serial = is_busy || self.work.is_spent(bytes_max);
+        let (number, candidate) = self.reads.begin(if is_serial { 1 } else { self.reads_max(bytes_max) })?;
+        let r = if Rule::NamedKeysAreRead.is_broken() && !self.selection.is_consistent() {
+            Some(1)
+        } else {
+            self.selection.scan.r
+        };
+        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None }))
+    }
+
+    pub(crate) fn on_read(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        number: usize,
+        result: Result<ClientResponse, RequestError>,
+    ) -> Step {
+        match self.reads.end(number, result) {
+            _ if self.is_finished() => return Step::Pending,
+            Ok(Some((candidate, None))) => {
+                self.work.rows_count += 1;
+                self.work.read_bytes += PAGE_OBJECT_BYTES_MAX as usize;
+                self.results.leave_out(candidate.position, self.walk.plan.is_ordered && !candidate.is_wild);
+            }
+            Ok(Some((candidate, Some(got)))) => {
+                let read_bytes = got.object.len();
+                let verdict = self.examiner(cx).read(&candidate.position, got);
+                if self.walk.plan.is_ordered || !matches!(verdict, Verdict::Deleted) {
+                    self.work.read_bytes += read_bytes;
+                }
+                self.record(cx, verdict, candidate.stored_bytes);
+            }
+            Ok(None) => {}
+            Err(error) => return self.fail(cx, error),
+        }
+        self.advance(cx)
+    }
+
+    /// Returns the size of the objects that wait in the feeds.
+    pub(crate) const fn unmerged_bytes(&self) -> usize {
+        self.walk.unmerged_bytes()
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.state == State::Responded
+    }
+
+    pub(crate) fn is_yielding(&self) -> bool {
+        self.state == State::Yielding
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.walk.check_invariants()
+    }
+
+    /// Examines rows as far as the feeds reach, and responds if the page has ended.
+    pub(crate) fn advance(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.is_finished() {
+            return Step::Pending;
+        }
+        let now = cx.around.now.instant;
+        let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 4 * 3);
+        let (state, wake) = match self.run(cx, ends_at <= now) {
+            Halt::Wait => (State::Waiting, self.walk.wakes_at().chain((now < ends_at).then_some(ends_at)).min()),
+            Halt::Yield => (State::Yielding, Some(now + Duration::from_micros(1))),
+            Halt::End => return self.finish(cx, None),
+            Halt::Full => return self.finish(cx, self.frontier().cloned()),
+            Halt::NextPlan => return self.next_plan(cx),
+            Halt::Unavailable => return self.fail(cx, self.walk.unavailable()),
+        };
+        self.state = state;
+        wake.into_iter().for_each(|at| cx.wake_at(at));
+        Step::Pending
+    }
+
+    fn run(&mut self, cx: &mut OpContext<'_>, is_late: bool) -> Halt {
+        let (bytes_max, weight_before) = (cx.response_bytes_max, self.work.weight);
+        loop {
+            if let Some(stop) = self.limit_reached(bytes_max) {
+                return stop;
+            }
+            if self.work.weight - weight_before >= STEP_WEIGHT_MAX {
+                return Halt::Yield;
+            }
+            let wait = if is_late && self.frontier().is_some() { Halt::Full } else { Halt::Wait };
+            if !self.walk.is_probing() && self.reads.len() >= self.reads_max(bytes_max) {
+                return wait;
+            }
+
+            let wanted = self.wanted_count();
+            match self.walk.next(cx, &self.selection, wanted) {
+                Next::Row(copies) => self.take(cx, *copies),
+                Next::End if self.reads.len() == 0 => return Halt::End,
+                Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => return Halt::NextPlan,
+                Next::TooLong if self.reads.len() == 0 => return Halt::Full,
+                Next::Wait | Next::End | Next::TooLong => return wait,
+                Next::NotIndexed => {
+                    self.obstacle = IndexObstacle::Building;
+                    return Halt::NextPlan;
+                }
+                Next::Unavailable => return Halt::Unavailable,
+            }
+        }
+    }
+
+    /// Returns what follows if the page has all its rows, or has done all the work that it may do.
+    fn limit_reached(&self, bytes_max: usize) -> Option<Halt> {
+        if self.walk.lacks_wild_keys() || self.reads.wild_count() > WILD_COUNT_MAX {
+            return Some(Halt::NextPlan);
+        }
+        let is_spent = self.work.is_spent(bytes_max);
+        match self.frontier() {
+            Some(frontier) => {
+                let is_full = self.results.is_full_at(frontier) || self.work.merged_weight >= MERGED_WEIGHT_MAX;
+                (is_full || is_spent).then_some(Halt::Full)
+            }
+            None if !is_spent => None,
+            // This read will move the frontier.
+            None if self.walk.plan.is_ordered && self.reads.oldest().is_some_and(|read| !read.is_wild) => {
+                Some(Halt::Wait)
+            }
+            None => Some(Halt::NextPlan),
+        }
+    }
+
+    /// Returns the position at which the page could end now; `None` if it has made no progress in the query's order.
+    fn frontier(&self) -> Option<&Position> {
+        let frontier = self.reads.oldest().map_or(self.walk.passed(), |read| read.before.as_ref());
+        frontier.filter(|_| self.walk.plan.is_ordered)
+    }
+
+    /// Returns how many more rows the page is likely to examine. If many were passed over, more are fetched at once, so
+    /// that a small page does not take many round trips.
+    fn wanted_count(&self) -> usize {
+        if !self.walk.plan.is_ordered {
+            return EXAMINED_ROWS_MAX;
+        }
+        let decided = self.walk.taken_count().saturating_sub(self.reads.len()).max(self.work.rows_count);
+        let passed_over = decided - self.results.len();
+        (self.selection.scan.limit as usize - self.results.len()).max(2 * passed_over).max(1)
+    }
+
+    fn reads_max(&self, bytes_max: usize) -> usize {
+        self.wanted_count().min(self.reads.window(bytes_max))
+    }
+
+    fn examiner<'a, 'b>(&'a mut self, cx: &'a mut OpContext<'b>) -> Examiner<'a, 'b> {
+        Examiner { cx, selection: &self.selection, by_key: self.walk.plan.by_key, work: &mut self.work }
+    }
+
+    /// Decides on the next row of the walk, or queues its read.
+    fn take(&mut self, cx: &mut OpContext<'_>, copies: RowCopies) {
+        // An index can name a key many times. One read puts it at its own position.
+        if self.walk.plan.index.is_some() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken()
+        {
+            return;
+        }
+        let stored_bytes = copies.stored_bytes();
+        match self.examiner(cx).copies(&copies) {
+            Verdict::Read(shown) => {
+                let RowCopies { position, before, .. } = copies;
+                self.reads.push(Candidate { position, before, stored_bytes, is_wild: false, shown });
+            }
+            verdict @ (Verdict::Match(..) | Verdict::TooLarge(_) | Verdict::Deleted | Verdict::Filtered) => {
+                self.record(cx, verdict, stored_bytes)
+            }
+        }
+    }
+
+    fn record(&mut self, cx: &mut OpContext<'_>, verdict: Verdict, stored_bytes: usize) {
+        self.work.rows_count += 1;
+        match verdict {
+            Verdict::Match(position, object) => {
+                cx.noted.live_rows += 1;
+                self.results.insert(position, object, self.selection.scan.limit as usize, cx.response_bytes_max);
+            }
+            Verdict::TooLarge(position) => self.results.leave_out(position, self.walk.plan.is_ordered),
+            Verdict::Deleted => {
+                cx.noted.deleted_rows += 1;
+                self.walk.exempt(stored_bytes);
+            }
+            Verdict::Filtered => cx.noted.filtered_rows += 1,
+            Verdict::Read(_) => {}
+        }
+    }
+
+    /// Begins the page again with the next plan.
+    fn next_plan(&mut self, cx: &mut OpContext<'_>) -> Step {
+        // Nothing else stops the walk of an index in the order of the result.
+        if self.obstacle == IndexObstacle::Missing && self.walk.plan.is_ordered && self.walk.plan.probe_max.is_none() {
+            self.obstacle = IndexObstacle::Wild;
+        }
+        let Some(plan) = self.fallbacks.pop_front() else {
+            return self.fail(cx, self.selection.needs_index(self.obstacle));
+        };
+        self.walk = ListWalk::new(cx.around, plan);
+        self.reads.clear();
+        self.results = Results::default();
+        self.work =
+            PageWork { earlier_rows_count: self.work.earlier_rows_count + self.work.rows_count, ..PageWork::default() };
+        self.advance(cx)
+    }
+
+    /// Responds with the rows up to `frontier`, or with all of them.
+    fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
+        self.state = State::Responded;
+        let page = std::mem::take(&mut self.results).into_page(cx.around, &self.selection, frontier);
+        let complete = page.left_out.is_none();
+        Step::Respond(Ok(ClientResponse::Page(Page {
+            complete,
+            left_out: page.left_out.filter(|_| self.walk.plan.is_ordered),
+            horizon: if complete { cx.around.calendar.horizon } else { Day::NONE },
+            examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count).unwrap_or(u32::MAX),
+            index: self.walk.plan.index.as_ref().map(|access| access.index.name.clone()),
+            ..page
+        })))
+    }
+
+    /// Responds with the progress so far, or else with `error`.
+    fn fail(&mut self, cx: &OpContext<'_>, error: RequestError) -> Step {
+        if let Some(frontier) = self.frontier().cloned() {
+            return self.finish(cx, Some(frontier));
+        }
+        self.state = State::Responded;
+        Step::Respond(Err(error))
+    }
+}
+
+/// Rows or entries that one walk passes. Deleted rows count only if the page can end among them.
+const EXAMINED_ROWS_MAX: usize = 20_000;
+/// Weight of the objects that are decoded in one loop iteration. A small row of nested maps can weigh a hundred times
+/// its bytes.
+const STEP_WEIGHT_MAX: usize = 4 << 20;
+/// Weight of differing copies after which a page ends. It limits the read repair that one page causes.
+const MERGED_WEIGHT_MAX: usize = STEP_WEIGHT_MAX;

@@ -1,0 +1,242 @@
+//! Decides whether a row belongs to the result, from the copies that replicas have shown or from a read.
+//!
+//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal,
+//! or describe the object that another replica has sent.
+//! An entry of an index decides nothing.
+//! Invariants: conditions are checked on the merged object, never on one replica's. In a consistent keyspace, only a
+//! read adds a row to the result.
+
+use bytes::Bytes;
+use shoal_protocol::client::Got;
+use shoal_protocol::conditional::Standing;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::index::IndexEntry;
+use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::peer::{ApplyCause, ReplicaRequest, RowSummary};
+use shoal_protocol::time::WallTime;
+use shoal_storage::rules::Rule;
+
+use super::STEP_WEIGHT_MAX;
+use super::selection::{Position, Selection};
+use crate::quorum::OpContext;
+
+/// What the replicas of a list have at one position.
+#[derive(Debug)]
+pub(super) struct RowCopies {
+    pub(super) position: Position,
+    /// The position that the walk has passed before this one.
+    pub(super) before: Option<Position>,
+    /// `None` for a replica without the row.
+    pub(super) shown: Vec<(NodeId, Option<Content>)>,
+}
+
+/// What one replica shows of a row.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    /// Canonical bytes.
+    Object(Bytes),
+    Summary(RowSummary),
+    /// An index names the row.
+    Entry,
+    /// The object is too large for a page.
+    TooLarge,
+}
+
+pub(super) enum Verdict {
+    /// The row has this position in the result. The object is empty unless the client asks for it.
+    Match(Position, Bytes),
+    /// The row is deleted or has expired.
+    Deleted,
+    /// The row does not match, or belongs to an earlier page.
+    Filtered,
+    TooLarge(Position),
+    /// A read must decide. For a backup, it must not show an older state than this object.
+    Read(Option<Bytes>),
+}
+
+/// The work that a page has done under its present plan.
+#[derive(Debug, Default)]
+pub(super) struct PageWork {
+    pub(super) rows_count: usize,
+    /// Rows that earlier plans have examined.
+    pub(super) earlier_rows_count: usize,
+    /// The size of the objects that reads have returned.
+    pub(super) read_bytes: usize,
+    /// The weight of the objects that were decoded, and their bytes for each pass of the query.
+    pub(super) weight: usize,
+    /// The part of `weight` that comes from differing copies.
+    pub(super) merged_weight: usize,
+}
+
+/// The context in which one row is examined.
+pub(super) struct Examiner<'a, 'b> {
+    pub(super) cx: &'a mut OpContext<'b>,
+    pub(super) selection: &'a Selection,
+    /// See `QueryPlan::by_key`.
+    pub(super) by_key: bool,
+    pub(super) work: &'a mut PageWork,
+}
+
+impl Examiner<'_, '_> {
+    /// Examines a row as the replicas have shown it.
+    pub(super) fn copies(&mut self, copies: &RowCopies) -> Verdict {
+        if !self.selection.selects(&copies.position) {
+            let is_deleted = copies.contents().all(|content| self.is_deleted(content));
+            return if is_deleted { Verdict::Deleted } else { Verdict::Filtered };
+        }
+        if copies.contents().any(|content| *content == Content::TooLarge) {
+            return Verdict::TooLarge(copies.position.clone());
+        }
+
+        // Equal objects have equal bytes, so most rows need no merge.
+        let is_same = copies.shown.windows(2).all(|pair| pair[0].1 == pair[1].1) || self.is_one_object(copies);
+        let object = match copies.contents().min_by_key(|content| content.object().is_none()) {
+            Some(Content::Object(object)) if is_same => object.clone(),
+            Some(Content::Summary(_)) if is_same || Rule::DifferingSummariesAreRead.is_broken() => {
+                return self.summaries(copies);
+            }
+            _ if copies.contents().all(|content| content.object().is_some()) => self.merge(copies),
+            _ => return Verdict::Read(None),
+        };
+
+        let wall = self.cx.around.now.wall;
+        let is_match = |copy: &Bytes| matches!(self.object(&copies.position, copy, wall), Verdict::Match(..));
+        if Rule::OneFieldAtReplicas.is_broken() && !copies.contents().filter_map(Content::object).any(is_match) {
+            return Verdict::Filtered;
+        }
+        let verdict = self.object(&copies.position, &object, wall);
+
+        // A state that no majority has accepted can hide one that matches.
+        let is_accepted =
+            || is_same && Object::context_in(&object).is_ok_and(|context| Standing::of(&context).is_vote());
+        if self.selection.is_consistent() && (matches!(verdict, Verdict::Match(..)) || !is_accepted()) {
+            return Verdict::Read(self.selection.pinned.is_some().then_some(object));
+        }
+        verdict
+    }
+
+    /// Examines a row as a read has shown it.
+    pub(super) fn read(&mut self, named_at: &Position, got: Got) -> Verdict {
+        // In a consistent keyspace, the proposer has decided what has expired.
+        let wall = if self.selection.is_consistent() { WallTime(0) } else { self.cx.around.now.wall };
+        self.object(named_at, &got.object, wall)
+    }
+
+    /// Returns whether each replica has sent the same object or its summary.
+    fn is_one_object(&self, copies: &RowCopies) -> bool {
+        let Some(object) = copies.contents().find_map(Content::object) else { return false };
+        let digest = || Digest::of_encoded(self.cx.around.digest_key, &self.selection.place(&copies.position), object);
+        copies.shown.iter().all(|(_, content)| match content {
+            Some(Content::Object(other)) => other == object,
+            Some(Content::Summary(summary)) => summary.digest == digest(),
+            Some(Content::Entry | Content::TooLarge) | None => false,
+        })
+    }
+
+    fn is_deleted(&self, content: &Content) -> bool {
+        let (conflict, wall) = (self.selection.info.spec.conflict, self.cx.around.now.wall);
+        match content {
+            Content::Object(object) => Object::is_absent_in(object, conflict, wall).unwrap_or(true),
+            Content::Summary(summary) => !summary.may_be_live,
+            Content::Entry | Content::TooLarge => false,
+        }
+    }
+
+    fn summaries(&self, copies: &RowCopies) -> Verdict {
+        let selection = self.selection;
+        if copies.contents().all(|content| self.is_deleted(content)) {
+            Verdict::Deleted
+        } else if selection.scan.values || selection.reads_fields() || selection.is_consistent() {
+            Verdict::Read(None)
+        } else {
+            Verdict::Match(copies.position.clone(), Bytes::new())
+        }
+    }
+
+    /// Checks all conditions, and finds the row's own position. A row that cannot be decoded counts as missing.
+    fn object(&mut self, named_at: &Position, object: &Bytes, wall: WallTime) -> Verdict {
+        let Selection { info, scan, query, after, .. } = self.selection;
+        if Object::is_absent_in(object, info.spec.conflict, wall).unwrap_or(true) {
+            return Verdict::Deleted;
+        }
+
+        let mut position = named_at.clone();
+        if self.selection.reads_fields() {
+            let decoded = Object::decode_shared(object).unwrap_or_default();
+            self.work.weight += decoded.weight() + object.len() * query.passes_count();
+            let Some(term) = query.position(&decoded, info.spec.conflict, wall) else { return Verdict::Filtered };
+            if self.by_key {
+                position.entry.term = Bytes::new();
+            } else if !Rule::OwnPositionOnly.is_broken() || position.entry.term.is_empty() {
+                position.entry.term = term.0;
+            }
+        }
+        if after.as_ref().is_some_and(|after| position <= *after) {
+            return Verdict::Filtered;
+        }
+        Verdict::Match(position, if scan.values { object.clone() } else { Bytes::new() })
+    }
+
+    /// Merges objects that differ between replicas, and sends each replica what it lacks.
+    fn merge(&mut self, copies: &RowCopies) -> Bytes {
+        let decoded = |content: &Option<Content>| Object::decode_shared(content.as_ref()?.object()?).ok();
+        let shown: Vec<(NodeId, Object)> =
+            copies.shown.iter().map(|(node, content)| (*node, decoded(content).unwrap_or_default())).collect();
+        let mut merged = Object::default();
+        for (_, object) in &shown {
+            merged.merge_into(object);
+            self.work.weight += object.weight();
+            self.work.merged_weight += object.weight();
+        }
+        if self.selection.info.spec.conflict.is_lww() {
+            merged.prune_lww();
+        }
+
+        let horizon = self.cx.around.calendar.horizon;
+        for (node, held) in shown
+            .iter()
+            .filter(|(_, held)| *held != merged && !merged.is_purged_by(held, self.selection.info.id, horizon))
+        {
+            let (place, delta) = (self.selection.place(&copies.position), merged.delta_for(held).encode());
+            self.cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
+        }
+        merged.encode()
+    }
+}
+
+impl RowCopies {
+    pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
+        self.shown.iter().filter_map(|(_, content)| content.as_ref())
+    }
+
+    /// Returns the bytes that a replica has read for this row, with its names.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let bytes = |content: &Content| {
+            if let Content::Summary(summary) = content { summary.bytes as usize } else { content.held_bytes() }
+        };
+        let IndexEntry { term, collection, key } = &self.position.entry;
+        term.len() + collection.len() + key.len() + self.contents().map(bytes).max().unwrap_or(0)
+    }
+}
+
+impl Content {
+    const fn object(&self) -> Option<&Bytes> {
+        if let Self::Object(object) = self { Some(object) } else { None }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.object().map_or(0, Bytes::len)
+    }
+}
+
+impl PageWork {
+    /// Returns whether the page has done all that it may do, if a full page has `bytes_max`.
+    pub(super) const fn is_spent(&self, bytes_max: usize) -> bool {
+        self.read_bytes >= EXAMINED_PAGES_MAX * bytes_max || self.weight >= PAGE_WEIGHT_MAX
+    }
+}
+
+/// Bytes that one page examines, in full pages.
+pub(super) const EXAMINED_PAGES_MAX: usize = 2;
+/// Weight that one page decodes. Guess: only crafted rows reach it before the limit on bytes.
+const PAGE_WEIGHT_MAX: usize = 64 * STEP_WEIGHT_MAX;

@@ -1,0 +1,99 @@
+//! The first rows of the result, in its order: a top-k selection that is bounded in rows and in bytes.
+//!
+//! Invariant: no row was dropped before one that is kept, so a cursor at the last one skips nothing.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::{Page, Row};
+
+use super::selection::{Position, Selection};
+use crate::quorum::ClusterView;
+
+/// The matching rows that were found so far.
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    objects: BTreeMap<Position, Bytes>,
+    bytes: usize,
+    /// The last position that the page can have, once it is full.
+    end: Option<Position>,
+    /// Whether a matching row lies beyond `end`.
+    has_more: bool,
+    /// A row that is too large for a page, and whether its position is one in the order of the result.
+    left_out: Option<(Position, bool)>,
+}
+
+impl Results {
+    /// Adds a row, and drops the last ones beyond the limits. The first row may have any size.
+    pub(super) fn insert(&mut self, position: Position, object: Bytes, count_max: usize, bytes_max: usize) {
+        if self.end.as_ref().is_some_and(|end| position > *end) {
+            self.has_more = true;
+            return;
+        }
+        self.bytes += bytes_of(&position, &object);
+        self.objects.insert(position, object);
+        if self.len() < count_max && self.bytes < bytes_max {
+            return;
+        }
+        while (self.len() > count_max || (self.len() > 1 && self.bytes > bytes_max))
+            && let Some((position, object)) = self.objects.pop_last()
+        {
+            self.bytes -= bytes_of(&position, &object);
+            self.has_more = true;
+        }
+        self.end = self.objects.keys().next_back().cloned();
+    }
+
+    /// Notes a row that is too large. An ordered walk ends its page there, so that the page can name the row.
+    pub(super) fn leave_out(&mut self, position: Position, is_ordered: bool) {
+        if is_ordered {
+            self.has_more = true;
+            if self.end.as_ref().is_some_and(|end| position > *end) {
+                return;
+            }
+            // Reads end in any order, so later rows can be here already.
+            for (later, object) in self.objects.split_off(&position) {
+                self.bytes -= bytes_of(&later, &object);
+            }
+            self.end = Some(position.clone());
+        }
+        if !matches!(self.left_out, Some((_, false))) {
+            self.left_out = Some((position, is_ordered));
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.objects.len()
+    }
+
+    /// Returns whether no row beyond `frontier` can be part of the page.
+    pub(super) fn is_full_at(&self, frontier: &Position) -> bool {
+        self.end.as_ref().is_some_and(|end| end <= frontier)
+    }
+
+    /// Returns the rows up to `frontier`, their count and their cursor. Without a frontier, all rows were examined.
+    pub(super) fn into_page(self, around: ClusterView<'_>, selection: &Selection, frontier: Option<Position>) -> Page {
+        let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
+        let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
+        let row = |(position, object): (Position, Bytes)| {
+            let seal = || EncodedContext::seal_of(around.context_keys, &selection.place(&position), &object).ok();
+            let context = selection.scan.values.then(seal).flatten();
+            Row { collection: position.entry.collection, key: position.entry.key, object, context }
+        };
+        let rows: Vec<Row> =
+            self.objects.into_iter().take_while(|(position, _)| is_within(position)).map(row).collect();
+        let left_out = self.left_out.filter(|(position, is_ordered)| !is_ordered || is_within(position));
+        Page {
+            count: u32::try_from(rows.len()).unwrap_or(u32::MAX),
+            rows: if selection.is_count { Vec::new() } else { rows },
+            left_out: left_out.map(|(position, _)| (position.entry.collection, position.entry.key)),
+            cursor: end.map(|end| end.into_cursor(selection)),
+            ..Page::default()
+        }
+    }
+}
+
+fn bytes_of(position: &Position, object: &Bytes) -> usize {
+    position.entry.collection.len() + position.entry.key.len() + object.len()
+}

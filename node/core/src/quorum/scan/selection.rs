@@ -1,0 +1,265 @@
+//! A scan or a query that was checked, and the positions of its rows.
+//!
+//! Invariant: a cursor only moves the beginning of a page within its scope. It is not sealed, because a forged one shows
+//! nothing that the request could not ask for.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use bytes::Bytes;
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place, encode_part};
+use shoal_protocol::client::{Find, KeyspaceInfo, KeyspaceLayout, SCAN_LIMIT_MAX, Scan, ScanScope};
+use shoal_protocol::codec;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::index::IndexEntry;
+use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYTES_MAX};
+use shoal_storage::rules::Rule;
+
+use super::keys::KeyFilter;
+use crate::quorum::confirming::CONFIRMED_ROWS_MAX;
+use crate::quorum::{ClusterView, Tally, backup, validate};
+
+/// The rows that a client asks for.
+#[derive(Debug)]
+pub(super) struct Selection {
+    pub(super) info: KeyspaceInfo,
+    pub(super) scan: Scan,
+    /// Its `reverse` is that of the first page, so that a row with several terms keeps its position on the way back.
+    pub(super) query: Query,
+    keys: KeyFilter,
+    pub(super) is_count: bool,
+    /// The indexes of the partitions in the scope.
+    pub(super) partitions: Range<u16>,
+    /// The only collection in the scope. It is the empty one under layout `key`.
+    pub(super) collection: Option<Bytes>,
+    /// The last position before the cursor.
+    pub(super) after: Option<Position>,
+    /// The replicas that the scan of a backup must read.
+    pub(super) pinned: Option<Tally>,
+}
+
+/// The place of a row in an order. The term is empty in the order of keys. The lesser position comes first, also in a
+/// descending order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) entry: IndexEntry,
+    is_reverse: bool,
+}
+
+/// Why no index serves the order of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IndexObstacle {
+    Missing,
+    Building,
+    /// The wild rows are too many, or too large.
+    Wild,
+}
+
+impl Selection {
+    pub(super) fn new(around: ClusterView<'_>, find: Find, pinned: Option<Vec<NodeId>>) -> Result<Self, RequestError> {
+        let Find { mut scan, mut query, count: is_count } = find;
+        let info = validate::keyspace(around, scan.keyspace)?.clone();
+        query.check()?;
+        if scan.limit == 0 {
+            return Err(bad("the limit of a scan is at least 1"));
+        }
+        if scan.limit > SCAN_LIMIT_MAX {
+            return Err(RequestError::Limit {
+                limit: "scan".into(),
+                actual: scan.limit.into(),
+                max: SCAN_LIMIT_MAX.into(),
+            });
+        }
+        scan.from.iter().chain(&scan.to).chain([&scan.prefix]).try_for_each(|key| validate::names(&[], key))?;
+        if info.spec.is_consistent() {
+            validate::no_replies(scan.r)?;
+            scan.limit = scan.limit.min(CONFIRMED_ROWS_MAX as u32);
+        }
+        scan.values &= !is_count;
+        scan.reverse |= query.reverse;
+        query.reverse = scan.reverse;
+
+        let unnamed = (info.spec.layout == KeyspaceLayout::Key).then(Bytes::new);
+        let (partitions, collection) = match &scan.scope {
+            ScanScope::Collection(_) if unnamed.is_some() => {
+                return Err(bad("a keyspace with layout key has no collections to scan"));
+            }
+            ScanScope::Collection(collection) if collection.is_empty() => return Err(bad("the collection is empty")),
+            ScanScope::Collection(collection) => {
+                validate::names(collection, &[])?;
+                let place = Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() };
+                let index = place.partition(info.spec.class).index;
+                (index..index + 1, Some(place.collection))
+            }
+            ScanScope::Partition(index) if *index >= PARTITIONS_COUNT => return Err(bad("no such partition")),
+            ScanScope::Partition(index) => (*index..index + 1, unnamed),
+            ScanScope::Keyspace if pinned.is_some() => return Err(bad("a backup scans one partition at a time")),
+            ScanScope::Keyspace => (0..PARTITIONS_COUNT, unnamed),
+        };
+        let first = Partition { class: info.spec.class, index: partitions.start };
+        validate::quorum(around.rings, first, scan.r, |numbers| numbers.r)?;
+        let pinned = pinned.map(|pinned| backup::all_of(around, first, &pinned)).transpose()?;
+
+        if collection.is_none() && query.order.as_ref().is_some_and(FieldPath::is_key) {
+            let reason = "keys are sorted only within a collection; name one, or leave the order out";
+            return Err(RequestError::BadQuery { place: "order".into(), reason: reason.into() });
+        }
+        let keys = KeyFilter::new(query.take_key_tests(), &mut scan);
+
+        let mut selection = Self { info, scan, query, keys, is_count, partitions, collection, after: None, pinned };
+        selection.after = selection.scan.cursor.clone().map(|cursor| selection.read_cursor(&cursor)).transpose()?;
+        Ok(selection)
+    }
+
+    fn read_cursor(&mut self, cursor: &[u8]) -> Result<Position, RequestError> {
+        if cursor.len() > CURSOR_BYTES_MAX {
+            return Err(bad("the cursor is too long"));
+        }
+        let mut parts = codec::decode::<Vec<Bytes>>(cursor).unwrap_or_default().into_iter();
+        let [Some(collection), Some(key), term, order, None] = [(); 5].map(|()| parts.next()) else {
+            return Err(bad("the cursor is damaged"));
+        };
+        validate::names(&collection, key.strip_suffix(b"\0").unwrap_or(&key[..]))
+            .map_err(|_| bad("the cursor is damaged"))?;
+        if let Some(order) = &order {
+            self.query.reverse = order.starts_with(b".");
+        }
+
+        let term = term.unwrap_or_default();
+        if term.len() > TERM_KEY_BYTES_MAX {
+            return Err(bad("the cursor is damaged"));
+        }
+        let own = self.order_text();
+        let fits = if term.is_empty() { own.is_none() || self.is_count } else { own.is_some() && order == own };
+        if !fits {
+            return Err(bad("the cursor belongs to a query with another order"));
+        }
+        // The walk of an index across collections can end at an entry of another one.
+        if term.is_empty() && self.collection.as_ref().is_some_and(|own| *own != collection) {
+            return Err(bad("the cursor belongs to another collection"));
+        }
+        Ok(self.position(term, collection, if self.scan.reverse { key } else { predecessor(&key) }))
+    }
+
+    /// Returns the path of the order field, as a cursor names it.
+    fn order_text(&self) -> Option<Bytes> {
+        let mark = if self.query.reverse { "." } else { "" };
+        self.query.order_path().map(|path| format!("{mark}{path}").into())
+    }
+
+    pub(super) const fn position(&self, term: Bytes, collection: Bytes, key: Bytes) -> Position {
+        Position { entry: IndexEntry { term, collection, key }, is_reverse: self.scan.reverse }
+    }
+
+    pub(super) fn place(&self, position: &Position) -> Place {
+        let IndexEntry { collection, key, .. } = &position.entry;
+        Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() }
+    }
+
+    /// Returns whether a row is in the scope and in the range of keys.
+    pub(super) fn selects(&self, position: &Position) -> bool {
+        let IndexEntry { collection, key, .. } = &position.entry;
+        self.collection.as_ref().is_none_or(|own| own == collection) && self.scan.selects(key) && self.keys.admits(key)
+    }
+
+    /// Returns the collection and the keys of the only rows that can match, if the query names them.
+    pub(super) fn named_keys(&self) -> Option<(&Bytes, &[Bytes])> {
+        self.collection.as_ref().zip(self.keys.named.as_deref())
+    }
+
+    /// Returns whether the fields of a row decide on its place in the result.
+    pub(super) const fn reads_fields(&self) -> bool {
+        !self.query.conditions.is_empty() || self.query.order.is_some()
+    }
+
+    pub(super) const fn is_consistent(&self) -> bool {
+        self.info.spec.is_consistent()
+    }
+
+    /// Returns the error for a query that has too many rows to sort.
+    pub(super) fn needs_index(&self, obstacle: IndexObstacle) -> RequestError {
+        if obstacle == IndexObstacle::Wild {
+            let reason = "too many documents have a counter or more than 256 values in this field, and no index can \
+                          sort those; order by a field with a plain value";
+            return RequestError::BadQuery { place: "order".into(), reason: reason.into() };
+        }
+        let is_building = obstacle == IndexObstacle::Building;
+        let keyspace = &self.info.name;
+        let path = quoted(self.query.order_path().map(ToString::to_string).unwrap_or_default());
+        let command = match &self.collection {
+            _ if is_building => format!("shoal index list {keyspace}"),
+            Some(collection) if collection.is_empty() => format!("shoal index create {keyspace} {path}"),
+            Some(collection) => format!("shoal index create {keyspace}/{} {path}", encode_part(collection)),
+            None => format!("shoal index create {keyspace} {path} --across"),
+        };
+        RequestError::NeedsIndex { command, is_building }
+    }
+}
+
+impl Position {
+    /// Returns the cursor of the page that begins after this position.
+    pub(super) fn into_cursor(self, selection: &Selection) -> Bytes {
+        let IndexEntry { term, collection, mut key } =
+            if self.is_reverse { self.entry } else { self.entry.successor() };
+        if term.is_empty() {
+            return codec::encode(&(collection, key)).freeze();
+        }
+        if Rule::CursorHasKey.is_broken() {
+            key = if self.is_reverse { Bytes::new() } else { Bytes::from_static(&[u8::MAX]) };
+        }
+        codec::encode(&(collection, key, term, selection.order_text().unwrap_or_default())).freeze()
+    }
+}
+
+impl Ord for Position {
+    fn cmp(&self, other: &Self) -> Ordering {
+        if self.is_reverse { other.entry.cmp(&self.entry) } else { self.entry.cmp(&other.entry) }
+    }
+}
+
+impl PartialOrd for Position {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// Reads the cursor of a scan, and writes it again. For tests/fuzz.
+pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Option<Bytes> {
+    let (scan, partitions) = (Scan::new(info.id, ScanScope::Keyspace, 1), 0..PARTITIONS_COUNT);
+    let mut all = Selection {
+        info,
+        scan,
+        query,
+        keys: KeyFilter::default(),
+        is_count: false,
+        partitions,
+        collection: None,
+        after: None,
+        pinned: None,
+    };
+    Some(all.read_cursor(bytes).ok()?.into_cursor(&all))
+}
+
+/// Returns the greatest possible key below `key`, or else the empty one, which no row has.
+fn predecessor(key: &[u8]) -> Bytes {
+    let mut below = key.to_vec();
+    if let Some(last @ 1..) = below.pop() {
+        below.push(last - 1);
+        below.resize(KEY_BYTES_MAX, u8::MAX);
+    }
+    below.into()
+}
+
+fn bad(reason: &str) -> RequestError {
+    RequestError::BadRequest { reason: reason.into() }
+}
+
+/// Quotes a word for a POSIX shell, if it needs that. An operator may paste a command with a path that a client chose.
+fn quoted(word: String) -> String {
+    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Largest cursor that is decoded: the longest names, term and path, and space for their lengths.
+const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + TERM_KEY_BYTES_MAX + FIELD_PATH_BYTES_MAX + 16;

@@ -1,0 +1,122 @@
+//! Counts the memory of responses against the client's share.
+
+use bytes::Bytes;
+use shoal_protocol::client::{ClientResponse, Row};
+use shoal_protocol::error::RequestError;
+
+use crate::admission::Reservation;
+use crate::quorum::op::Op;
+use crate::quorum::step::Step;
+use crate::quorum::{OP_BYTES, overloaded};
+
+/// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read is refused; the
+/// second value tells whether this has happened. A read that `is_for_page` may overdraw like its scan.
+pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for_page: bool) -> (Step, bool) {
+    let needed = match &step {
+        Step::Pending => op.held_bytes(),
+        Step::Respond(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
+        // The open replica requests of a scan take over its memory (`abandoned`).
+        Step::Respond(_) if matches!(op, Op::Scan(_)) => 0,
+        Step::Respond(_) => return (step, false),
+    };
+    // The scan may have reserved nearly all of its client's share.
+    if is_for_page && !reservation.overdraw_to(needed) {
+        return (overloaded(), true);
+    }
+    match op {
+        // Never refused: there was capacity for each item, and the client must learn the results of its writes.
+        Op::Batch(_) => reservation.set(needed),
+        // Never refused, because a replica may have the write. The client's next reads are refused instead.
+        Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
+        Op::Write(_) => {}
+        // A watch waits for long, and gives back what its probe has needed.
+        Op::Watch(_) if needed <= OP_BYTES && OP_BYTES < reservation.bytes() => reservation.set(OP_BYTES),
+        Op::Proposing(proposing) if proposing.is_write() => {}
+        // Otherwise one large row could keep a backup from passing it while another client holds the budget.
+        Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => reservation.set(needed),
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) | Op::Confirming(_)
+            if !reservation.grow_to(needed) =>
+        {
+            return (overloaded(), true);
+        }
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) | Op::Confirming(_) => {
+            // The response can be smaller than all that replicas have shown.
+            if matches!(step, Step::Respond(_)) {
+                reservation.set(needed);
+            }
+        }
+    }
+    (step, false)
+}
+
+/// Returns the approximate size of the objects and contexts in a response.
+pub(crate) fn result_bytes(result: &Result<ClientResponse, RequestError>) -> usize {
+    match result {
+        Ok(response) => bytes_of(response),
+        Err(RequestError::Stale { object } | RequestError::ContextLost { object }) => object.len(),
+        Err(_) => 0,
+    }
+}
+
+pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
+    match response {
+        ClientResponse::Got(got) => got.object.len(),
+        ClientResponse::Page(page) => rows_bytes(&page.rows),
+        ClientResponse::Changes(changes) => rows_bytes(&changes.rows),
+        ClientResponse::ChangedKeys(page) => keys_bytes(&page.keys),
+        ClientResponse::Batch(results) => results.iter().map(result_bytes).sum(),
+        ClientResponse::Written(written) => written.context.0.len() + written.delta.len(),
+        ClientResponse::Keyspace(_)
+        | ClientResponse::Keyspaces(_)
+        | ClientResponse::Routes(_)
+        | ClientResponse::Status(_)
+        | ClientResponse::MemberViews(_)
+        | ClientResponse::Layouts(_)
+        | ClientResponse::Repair(_)
+        | ClientResponse::Explained(_)
+        | ClientResponse::Policy(_)
+        | ClientResponse::Caller(_)
+        | ClientResponse::Limits(_)
+        | ClientResponse::Credentials(_)
+        | ClientResponse::RepairRate(_)
+        | ClientResponse::Indexes(_)
+        | ClientResponse::Group(_)
+        | ClientResponse::Quotas(_)
+        | ClientResponse::Decided(_) => 0,
+    }
+}
+
+pub(crate) fn keys_bytes(keys: &[(Bytes, Bytes)]) -> usize {
+    size_of_val(keys) + keys.iter().map(|(collection, key)| collection.len() + key.len()).sum::<usize>()
+}
+
+fn rows_bytes(rows: &[Row]) -> usize {
+    rows.iter().map(|row| ROW_BYTES + row.collection.len() + row.key.len() + row.object.len()).sum()
+}
+
+/// Bytes of a row in addition to its names and its object: mainly the context.
+const ROW_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::EncodedContext;
+    use shoal_protocol::client::Written;
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+
+    #[test]
+    fn the_context_in_the_response_to_a_write_is_counted() {
+        let context = EncodedContext(vec![0; 500].into());
+        let written = Written {
+            acks: 1,
+            fallbacks: 0,
+            context,
+            weak: false,
+            hlc: Hlc(0),
+            delta: Bytes::new(),
+            at_least_once: false,
+        };
+        assert_eq!(bytes_of(&ClientResponse::Written(written)), 500);
+    }
+}

@@ -1,0 +1,99 @@
+//! One step of an operation: the data that it can use, and the effects that it asks for.
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::time::Instant;
+
+use super::metrics::StepCounters;
+use super::read::hedge::Hedge;
+use super::watch::shared::SharedPolls;
+use super::write::validators::FullReplicas;
+use super::{ClusterView, OpId, OutgoingRequest, PendingHandoff};
+use crate::admission::Account;
+
+/// The result of a step.
+pub(crate) enum Step {
+    /// There is no response yet.
+    Pending,
+    /// Respond to the caller. The operation can go on afterwards, to repair replicas or to count further acks.
+    Respond(Result<ClientResponse, RequestError>),
+}
+
+/// The context of a step: data to use, and effects to collect.
+pub(crate) struct OpContext<'a> {
+    pub(crate) around: ClusterView<'a>,
+    pub(crate) deadline: Instant,
+    pub(crate) hedge: &'a Hedge,
+    pub(crate) next_id: &'a mut u64,
+    /// Replica requests to send, each with whether its response is passed to the operation. The coordinator adds the
+    /// caller.
+    pub(crate) requests: Vec<(OutgoingRequest<()>, bool)>,
+    pub(crate) exchange_metadata: Vec<NodeId>,
+    pub(crate) pending_handoffs: Vec<PendingHandoff>,
+    pub(crate) wake: Option<Instant>,
+    /// Counters to add to the coordinator's metrics.
+    pub(crate) noted: StepCounters,
+    /// Whether a write may wait for further acks after its response.
+    pub(crate) may_linger: bool,
+    /// Approximate limit for the objects in one response, in bytes.
+    pub(crate) response_bytes_max: usize,
+    pub(crate) shared_polls: &'a mut SharedPolls,
+    pub(crate) op: OpId,
+    pub(crate) account: &'a Account,
+    pub(crate) full_replicas: &'a mut FullReplicas,
+}
+
+impl OpContext<'_> {
+    /// Asks a replica. The response is passed to this operation.
+    pub(crate) fn send_request(&mut self, to: NodeId, request: ReplicaRequest) {
+        self.push(to, request, true);
+    }
+
+    /// Returns the `bytes_max` of a request for an object. This node's own replica needs none.
+    pub(crate) fn limit_for(&self, to: NodeId, bytes: u32) -> Option<u32> {
+        (to != self.around.me).then_some(bytes)
+    }
+
+    /// Returns the id that the next replica request will get.
+    pub(crate) const fn next_request_id(&self) -> RequestId {
+        RequestId(*self.next_id + 1)
+    }
+
+    /// Sends a replica a request, and ignores the response.
+    pub(crate) fn notify(&mut self, to: NodeId, request: ReplicaRequest) {
+        self.push(to, request, false);
+    }
+
+    /// Requests an exchange of cluster metadata with a node that has another view.
+    pub(crate) fn exchange_metadata(&mut self, with: NodeId) {
+        self.exchange_metadata.push(with);
+    }
+
+    /// Notes that a primary did not acknowledge a write.
+    pub(crate) fn note_pending_handoff(&mut self, handoff: PendingHandoff) {
+        self.pending_handoffs.push(handoff);
+    }
+
+    /// Wakes this operation at `at`. A later call replaces an earlier one.
+    pub(crate) fn wake_at(&mut self, at: Instant) {
+        self.wake = Some(at);
+    }
+
+    fn push(&mut self, to: NodeId, request: ReplicaRequest, is_awaited: bool) {
+        *self.next_id += 1;
+        let request = OutgoingRequest {
+            to,
+            request_id: RequestId(*self.next_id),
+            deadline: self.deadline,
+            request,
+            partition: None,
+            tenant: None,
+            follows_bulk: false,
+            horizon: self.around.calendar.horizon,
+            caller: (),
+        };
+        self.requests.push((request, is_awaited));
+    }
+}

@@ -1,0 +1,248 @@
+//! Checks a client's request before any replica is asked.
+//!
+//! These checks need no stored data: names, quorum sizes and access rights; that a context was sealed by this
+//! cluster for this key; that a delta belongs to the connection's session and removes only what its contexts
+//! contain; and that its date is plausible. Checks against the stored object (type and limits) are made by a
+//! replica, for `ReplicaRequest::Validate`.
+//! Source: docs/design/requests.md#any-node-coordinates.
+
+use shoal_protocol::access::{Action, Right, Rights};
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
+use shoal_protocol::causality::{Context, ContextError, EncodedContext};
+use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
+use shoal_protocol::conditional::{Change, Proposal};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, KeyspaceId, Partition};
+use shoal_protocol::object::{AuthorError, DecodeError, Object};
+use shoal_protocol::time::Day;
+use shoal_storage::rules::Rule;
+
+use super::ClusterView;
+use super::tally::Tally;
+use crate::cluster::ring::{Numbers, Rings};
+
+/// Returns the keyspace with this id.
+pub(crate) fn keyspace<'a>(around: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
+    around.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
+}
+
+/// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` a right.
+/// If the caller may only delete the key, returns the refusal for a removal of a part of it.
+pub(crate) fn permit(
+    around: ClusterView<'_>,
+    rights: &Rights,
+    request: &DataRequest,
+    granted: Option<Right>,
+) -> Result<Option<RequestError>, RequestError> {
+    let subject = request.subject();
+    // The name of the collection goes into refusals, logs and metrics.
+    names(subject.collection.unwrap_or_default(), &[])?;
+    if *rights == Rights::ALL {
+        return Ok(None);
+    }
+    // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
+    if matches!(request, DataRequest::Write(write) if write.is_restore) {
+        rights.check_everywhere(Right::Admin)?;
+    }
+    // The change of a group names its own caller.
+    if let DataRequest::Propose(Proposal { write: Some(write), .. }) = request
+        && matches!(write.change, Change::Group(_))
+    {
+        rights.check_everywhere(Right::Admin)?;
+    }
+    rights.check_names(request)?;
+
+    let action = Action::of(request, &keyspace(around, subject.keyspace)?.name);
+    if let Some(right) = granted {
+        return Ok((right == Right::Delete).then(|| rights.refusal(action)));
+    }
+    let Err(refusal) = rights.permit(action) else { return Ok(None) };
+    let may_delete = rights.as_delete(request, action).is_some_and(|delete| rights.permit(delete).is_ok());
+    if may_delete { Ok(Some(refusal)) } else { Err(refusal) }
+}
+
+/// Checks the lengths of a collection's name and of a key or key prefix.
+pub(crate) fn names(collection: &[u8], key: &[u8]) -> Result<(), RequestError> {
+    let limit = |limit: &str, actual: usize, max: usize| {
+        Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
+    };
+    if key.len() > KEY_BYTES_MAX {
+        return limit("key", key.len(), KEY_BYTES_MAX);
+    }
+    if collection.len() > COLLECTION_BYTES_MAX {
+        return limit("collection", collection.len(), COLLECTION_BYTES_MAX);
+    }
+    Ok(())
+}
+
+/// Checks that a place is valid in its keyspace, and returns its partition.
+pub(crate) fn place(info: &KeyspaceInfo, place: &Place) -> Result<Partition, RequestError> {
+    names(&place.collection, &place.key)?;
+    if place.key.is_empty() {
+        return Err(RequestError::BadRequest { reason: "the key is empty".into() });
+    }
+    match (info.spec.layout, place.collection.is_empty()) {
+        (KeyspaceLayout::Key, true) | (KeyspaceLayout::Collection, false) => Ok(place.partition(info.spec.class)),
+        (KeyspaceLayout::Key, false) => Err(RequestError::BadRequest {
+            reason: format!("keyspace `{}` has layout key: address it as keyspace/key", info.name),
+        }),
+        (KeyspaceLayout::Collection, true) => Err(RequestError::BadRequest {
+            reason: format!("keyspace `{}` has layout collection: address it as keyspace/collection/key", info.name),
+        }),
+    }
+}
+
+/// The quorum that a write asks for; `None` means the keyspace's setting.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) w: Option<u8>,
+    pub(crate) quorum: Option<QuorumMode>,
+}
+
+/// Returns a tally with the quorum of each active layout, and whether the quorum is *weak*: smaller than the
+/// keyspace promises. `requested` is the size that the request names, `standard` returns the promised one.
+pub(crate) fn quorum(
+    rings: &Rings,
+    partition: Partition,
+    requested: Option<u8>,
+    standard: impl Fn(Numbers) -> u8,
+) -> Result<(Tally, bool), RequestError> {
+    let count = if Rule::EveryQuorum.is_broken() { 1 } else { usize::MAX };
+    let mut layouts = Vec::with_capacity(1 + rings.older().len());
+    let mut weak = false;
+    for ring in rings.iter().take(count) {
+        let numbers = ring.numbers(partition.class);
+        let needed = match requested {
+            None => standard(numbers),
+            Some(0) => return Err(RequestError::BadRequest { reason: "r and w are at least 1".into() }),
+            Some(requested) if requested > numbers.n => {
+                return Err(RequestError::TooFewNodes { requested, nodes: numbers.n });
+            }
+            Some(requested) => requested,
+        };
+        weak |= needed < standard(numbers);
+        layouts.push((ring.preference(partition).primaries.iter().copied().collect(), needed));
+    }
+    Ok((Tally::new(layouts), weak))
+}
+
+/// Returns a tally that needs a majority in each active layout. The partition is of a consistent keyspace.
+pub(crate) fn majorities(rings: &Rings, partition: Partition) -> Tally {
+    quorum(rings, partition, None, |numbers| numbers.w).expect("only a size that was asked for can be wrong").0
+}
+
+/// Checks that a read of a consistent keyspace does not ask for a number of replies.
+pub(crate) fn no_replies(r: Option<u8>) -> Result<(), RequestError> {
+    let reason = "a consistent keyspace always reads a majority of its replicas, so `r` cannot be set";
+    r.map_or(Ok(()), |_| Err(RequestError::BadRequest { reason: reason.into() }))
+}
+
+/// Checks that a keyspace takes writes that are merged.
+pub(crate) fn merges(info: &KeyspaceInfo) -> Result<(), RequestError> {
+    if !info.spec.is_consistent() {
+        return Ok(());
+    }
+    let reason =
+        format!("keyspace `{}` is consistent: it has only versioned values, and no types that merge", info.name);
+    Err(RequestError::BadRequest { reason })
+}
+
+/// Verifies and decodes a context that a client presents for `place`.
+pub(crate) fn open(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
+    sealed(around, place, context)?;
+    context.claim().map_err(context_error)
+}
+
+/// Checks that this cluster has sealed a context for `place`.
+pub(crate) fn sealed(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<(), RequestError> {
+    check_contexts(std::slice::from_ref(context))?;
+    context.verify(around.context_keys, place).map_err(context_error)
+}
+
+fn context_error(error: ContextError) -> RequestError {
+    if error == ContextError::Mismatch {
+        RequestError::ContextMismatch
+    } else {
+        RequestError::ContextInvalid { reason: error.to_string() }
+    }
+}
+
+/// Verifies several contexts, and returns the events that they cover together.
+pub(crate) fn open_all(
+    around: ClusterView<'_>,
+    place: &Place,
+    contexts: &[EncodedContext],
+) -> Result<Context, RequestError> {
+    let mut presented = Context::default();
+    for context in contexts {
+        presented.join(&open(around, place, context)?);
+    }
+    Ok(presented)
+}
+
+/// Decodes a delta, and checks that `session` may write it.
+pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> Result<Object, RequestError> {
+    let delta = Object::decode_delta(&write.delta).map_err(|error| {
+        let reason = if error != DecodeError::TooMany {
+            format!("the delta does not decode: {error}")
+        } else if write.can_fall_back {
+            // A reset names each cell of its counters. A replica can bind one of any size.
+            return RequestError::Crowded;
+        } else {
+            "the delta has too many parts; send its operation without a session".into()
+        };
+        RequestError::BadRequest { reason }
+    })?;
+    let presented = open_all(around, &write.place, &write.contexts)?;
+    let wall = around.now.wall;
+    session_lives(session, around.calendar.day_at(wall))?;
+    delta.authored_by(session, &presented, around.calendar.horizon).map_err(|error| {
+        if error == AuthorError::NoDot { RequestError::ForeignSession } else { RequestError::ForgedContext }
+    })?;
+    if delta.hlc_max().is_implausible(wall) {
+        return Err(RequestError::ClockSkew { ahead_ms: delta.hlc_max().wall().0.saturating_sub(wall.0) });
+    }
+    Ok(delta)
+}
+
+/// Checks that this node can tell the time, if a write depends on it. `expires` tells whether a written register value
+/// has an expiry of its own; it returns `None` if the write has no such value.
+pub(crate) fn time_known(
+    around: ClusterView<'_>,
+    info: &KeyspaceInfo,
+    expires: impl FnOnce() -> Option<bool>,
+) -> Result<(), RequestError> {
+    let step_ms = around.clock_step_ms.filter(|_| !Rule::LifetimesNeedTrust.is_broken());
+    let is_doubtful = around.clock_dispute_ms.is_some() || step_ms.is_some();
+    let Some(expires) = is_doubtful.then(expires).flatten() else { return Ok(()) };
+
+    // A wrong date is replaced by the next write, but a wrong expiry stays.
+    let expires = expires || info.spec.ttl_s.is_some();
+    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict.is_lww()).map(clock_dispute);
+    let reason = dispute.or_else(|| step_ms.filter(|_| expires).map(clock_step));
+    reason.map_or(Ok(()), |reason| Err(RequestError::NotServing { reason }))
+}
+
+/// Describes a time that is `ms` ahead of the trusted time.
+pub(crate) fn clock_step(ms: i64) -> String {
+    let (seconds, side) = (ms.unsigned_abs() / 1_000, if ms > 0 { "ahead of" } else { "behind" });
+    format!(
+        "the clocks are {seconds} s {side} the last time that the cluster knows: values that expire cannot be written \
+         until the clocks are corrected, or have kept this time for ten minutes"
+    )
+}
+
+/// Describes a dispute of clocks that differ by `ms`.
+pub(crate) fn clock_dispute(ms: u64) -> String {
+    let seconds = ms / 1_000;
+    format!(
+        "the clocks of the connected nodes differ by {seconds} s, and no majority agrees: values that expire and values \
+         in `lww` keyspaces cannot be written until the wrong clock is corrected or more nodes run"
+    )
+}
+
+/// Checks that operations of this session are still accepted.
+pub(crate) fn session_lives(session: Actor, today: Day) -> Result<(), RequestError> {
+    let has_ended = session.has_ended_by(today.previous()) && !Rule::ActorsEnd.is_broken();
+    if session.is_session() && !has_ended { Ok(()) } else { Err(RequestError::SessionExpired) }
+}

@@ -1,0 +1,174 @@
+//! The second half of a poll: reads the reported keys, a few at a time, and responds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, Row};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::object::Conflict;
+use shoal_protocol::time::{Day, Instant};
+use shoal_protocol::watch::{Changes, ShownRow};
+use shoal_storage::invariants::Violation;
+
+use super::{ChangePoll, PollKind, PollStage};
+use crate::quorum::confirming::CONFIRMED_ROWS_MAX;
+use crate::quorum::tally::{QuorumVerdict, Tally};
+use crate::quorum::watch::TRANSIT;
+use crate::quorum::watch::cursor::WatchCursor;
+use crate::quorum::watch::key_read::KeyRead;
+use crate::quorum::watch::shared::READ_WITHIN;
+use crate::quorum::{OpContext, Step};
+
+#[derive(Debug, Default)]
+pub(super) struct ChangeReading {
+    /// The changed keys by their position in the reports. The oldest changes are read first, so that the marks advance
+    /// even if the response has no capacity for all keys.
+    oldest_first: BTreeSet<(usize, Place)>,
+    /// Approximate memory of all reports.
+    reported_bytes: usize,
+    open: BTreeMap<Place, KeyRead>,
+    /// The first key that was read. The response has it whatever its size, so that a mark advances.
+    first: Option<Place>,
+    /// The time and the horizon of the first read.
+    began: Option<(Instant, Day)>,
+    rows: Vec<Row>,
+    rows_bytes: usize,
+}
+
+impl ChangeReading {
+    pub(super) fn queue(&mut self, position: usize, place: Place) {
+        self.reported_bytes += CHANGE_BYTES + place.collection.len() + place.key.len();
+        self.oldest_first.insert((position, place));
+    }
+
+    /// Continues without `node`. Fails if a key cannot be read any more.
+    pub(super) fn lose(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+        for read in self.open.values_mut() {
+            read.lose(cx, node);
+            if read.tally.verdict() == QuorumVerdict::Impossible {
+                return Step::Respond(Err(unavailable(&read.tally)));
+            }
+        }
+        Step::Pending
+    }
+
+    /// Fails if reads have begun, and none has ended.
+    pub(super) fn check_progress(&self) -> Result<(), RequestError> {
+        self.open.values().next().filter(|_| self.rows.is_empty()).map_or(Ok(()), |read| Err(unavailable(&read.tally)))
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.reported_bytes + self.rows_bytes + self.unmerged_bytes()
+    }
+
+    fn unmerged_bytes(&self) -> usize {
+        self.open.values().map(KeyRead::held_bytes).sum()
+    }
+}
+
+impl ChangePoll {
+    pub(in crate::quorum::watch) fn unmerged_bytes(&self) -> usize {
+        self.reading.unmerged_bytes()
+    }
+
+    pub(in crate::quorum::watch) fn check_invariants(&self) -> Result<(), Violation> {
+        self.reading.open.values().try_for_each(|read| read.tally.check_invariants())
+    }
+
+    /// Begins further reads, and responds after the last one.
+    pub(super) fn read(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.stage = PollStage::Reading;
+        let owners = cx.around.readable_replicas(self.watched.partition);
+        if let Err(error) = self.needs(cx.around, |node| owners.contains(node)) {
+            return Step::Respond(Err(error));
+        }
+
+        let is_confirmed = self.watched.conflict == Conflict::Refuse;
+        let rows_max = if is_confirmed { CONFIRMED_ROWS_MAX - OPEN_MAX } else { usize::MAX };
+        let ChangeReading { oldest_first, open, first, began, rows, rows_bytes, .. } = &mut self.reading;
+        began.get_or_insert((cx.around.now.instant, cx.around.calendar.horizon));
+        while open.len() < OPEN_MAX && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max {
+            let Some((_, place)) = oldest_first.pop_first() else { break };
+            let Some(mut reporters) = self.changed.remove(&place) else { continue };
+            // If a replica cannot be reached any more, its mark must stay before the changes that it
+            // reported.
+            for (node, lsn) in reporters.extract_if(.., |node, _| !owners.contains(node)) {
+                if let Some(seen) = self.told.get_mut(&node) {
+                    seen.stop_before(lsn);
+                }
+            }
+            let tally = self.watched.quorum(cx.around, false);
+            first.get_or_insert_with(|| place.clone());
+            open.insert(place.clone(), KeyRead::start(cx, place, reporters, tally, &owners));
+        }
+
+        if open.is_empty() {
+            return self.finish(cx);
+        }
+        cx.wake_at(cx.around.now.instant + 2 * TRANSIT);
+        Step::Pending
+    }
+
+    /// Fetches objects from further replicas, because no read has ended lately. The deadline of a round is too far to wait for.
+    pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) -> Step {
+        let now = cx.around.now.instant;
+        if self.kind == PollKind::Round && self.reading.began.is_some_and(|(began, _)| began + READ_WITHIN <= now) {
+            return self.expired(cx);
+        }
+        for read in self.reading.open.values_mut() {
+            read.hedge(cx);
+        }
+        self.read(cx)
+    }
+
+    /// Takes what a replica shows for a key. When enough replicas have shown theirs, the key's row is complete.
+    pub(super) fn shown(&mut self, cx: &mut OpContext<'_>, from: NodeId, row: ShownRow) -> Step {
+        let place = self.watched.place_of(&row.collection, &row.key);
+        let reading = &mut self.reading;
+        let Some(mut read) = reading.open.remove(&place) else { return Step::Pending };
+        let known =
+            row.object.is_none().then(|| cx.shared_polls.object(&self.watched, cx.account.tenant(), &place)).flatten();
+        read.shown(cx, from, row, known);
+
+        let coming_bytes: usize = reading.open.values().chain([&read]).map(|read| read.object_bytes).sum();
+        if reading.rows_bytes + coming_bytes > cx.response_bytes_max && reading.first.as_ref() != Some(&place) {
+            // This key and all that are not read yet are left to the next poll.
+            self.changed.insert(place, read.reporters);
+            reading.oldest_first.clear();
+        } else if read.tally.verdict() != QuorumVerdict::Reached {
+            read.fetch(cx);
+            reading.open.insert(place, read);
+            return Step::Pending;
+        } else if let Ok(row) = read.into_row(cx.around.context_keys, self.watched.conflict) {
+            reading.rows_bytes += row.key.len() + row.object.len();
+            reading.rows.push(row);
+        } else {
+            // A replica has shown bytes that are no object.
+            return Step::Respond(Err(unavailable(&self.watched.quorum(cx.around, false))));
+        }
+        self.read(cx)
+    }
+
+    /// Responds with the rows read so far. The new marks stay before all changes that were not read.
+    pub(super) fn finish(&mut self, cx: &OpContext<'_>) -> Step {
+        let ChangeReading { open, rows, began, .. } = std::mem::take(&mut self.reading);
+        for (node, lsn) in self.changed.values().chain(open.values().map(|read| &read.reporters)).flatten() {
+            if let Some(seen) = self.told.get_mut(node) {
+                seen.stop_before(*lsn);
+            }
+        }
+        let cursor = WatchCursor { marks: std::mem::take(&mut self.told), receipt: None }.encode(self.watched.hash);
+        let horizon = began.map_or(cx.around.calendar.horizon, |(_, horizon)| horizon);
+        Step::Respond(Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })))
+    }
+}
+
+fn unavailable(tally: &Tally) -> RequestError {
+    RequestError::Unavailable { replied: tally.responses_count(), needed: tally.needed() }
+}
+
+/// Memory of a reported change without its names, if three replicas report it.
+const CHANGE_BYTES: usize = 200;
+/// Keys read at the same time.
+const OPEN_MAX: usize = 8;

@@ -1,0 +1,346 @@
+//! Shared polls: one poll of the replicas for all watches of a place that have the same credential.
+//!
+//! Shape: a shared poll runs one *round* after the other, each an operation of its own. A round adds its result to
+//! `RecentChanges`, and wakes the watches that wait. The poll ends after an error, or when no watch has used it for `KEPT_FOR`.
+//! Invariants: a poll starts at marks that replicas have just given, and never waits for a watch. Its work and memory count for
+//! a subject of its own as soon as two subjects use it. So no watch can delay the others, by its cursor, its pace or its load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Tenant;
+use shoal_protocol::time::Instant;
+use shoal_protocol::watch::Changes;
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
+
+use super::cursor::{Marks, WatchCursor, has_aged, lsns_sum};
+use super::poll::PollKind;
+use super::recent::RecentChanges;
+use super::watched::Watched;
+use super::{TRANSIT, Watch};
+use crate::admission::{Account, Audit, Budget, CountedPoll, Reservation};
+use crate::quorum::op::Op;
+use crate::quorum::{ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, validate};
+
+/// Identifies a shared poll, also among those of other nodes and of earlier processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SharedPollId(pub(super) u64);
+
+/// The shared polls of one event loop.
+#[derive(Debug)]
+pub(crate) struct SharedPolls {
+    polls: BTreeMap<SharedPollId, Box<SharedPoll>>,
+    /// The poll of each place, index of a partition and credential. A poll that is missing here was replaced, and is about to end.
+    by_place: BTreeMap<(Place, u16, u64), SharedPollId>,
+    timers: BTreeSet<(Instant, SharedPollId)>,
+    last_id: u64,
+    /// Orders the subjects of a credential differently in each process.
+    salt: u64,
+    budget: Budget,
+    /// The operations that are rounds.
+    pub(crate) rounds_count: usize,
+}
+
+#[derive(Debug)]
+struct SharedPoll {
+    watched: Watched,
+    recent: RecentChanges,
+    waiting: BTreeSet<OpId>,
+    round: Option<OpId>,
+    /// How long the next round waits for a change.
+    wait: Duration,
+    /// The first and the last of the tenants that have joined, in the order of `rank`.
+    tenants: [Tenant; 2],
+    reservation: Reservation,
+    /// A poll outlives its watches, so their quota alone would not limit it.
+    _counted: CountedPoll,
+    used_at: Instant,
+    timer: Option<Instant>,
+}
+
+impl SharedPolls {
+    /// `first_id` is random.
+    pub(crate) fn new(first_id: u64, budget: Budget) -> Self {
+        let (polls, by_place, timers) = Default::default();
+        Self { polls, by_place, timers, last_id: first_id, salt: first_id | 1, budget, rounds_count: 0 }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Admits a tenant to the poll of a place, which starts at the `present` marks if there is none. Returns `None` if there
+    /// is no memory or quota for that.
+    pub(super) fn join(
+        &mut self,
+        now: Instant,
+        watched: &Watched,
+        account: &Account,
+        present: impl FnOnce() -> Marks,
+    ) -> Option<(SharedPollId, &RecentChanges)> {
+        let (key, tenant, salt) = (key_of(watched, account.tenant()), account.tenant(), self.salt);
+        let found = self.by_place.get(&key).and_then(|id| Some((*id, self.polls.get(id)?.tenants)));
+        let earlier = found.map_or([tenant; 2], |(_, tenants)| tenants);
+        let mut all = [earlier[0], earlier[1], tenant];
+        all.sort_by_key(|tenant| rank(*tenant, salt));
+        let tenants = [all[0], all[2]];
+
+        // The poll of a single tenant is replaced, because that tenant's load may have kept it far behind.
+        if let Some((id, _)) = found.filter(|_| tenants == earlier || earlier[0] != earlier[1]) {
+            let poll = self.polls.get_mut(&id)?;
+            if tenants != earlier {
+                let mut reservation = self.budget.account(payer(tenants)).reservation();
+                reservation.set(poll.reservation.bytes());
+                (poll.tenants, poll.reservation) = (tenants, reservation);
+            }
+            return Some((id, &self.polls.get(&id)?.recent));
+        }
+
+        let mut poll = Box::new(SharedPoll {
+            watched: watched.clone(),
+            recent: RecentChanges::new(now, watched.partition, present()),
+            waiting: BTreeSet::new(),
+            round: None,
+            wait: ROUND_WAIT,
+            tenants,
+            reservation: self.budget.account(payer(tenants)).reservation(),
+            _counted: account.count_poll(found.is_some())?,
+            used_at: now,
+            timer: None,
+        });
+        if !poll.reservation.grow_to(poll.bytes()) {
+            return None;
+        }
+        self.last_id = self.last_id.wrapping_add(1);
+        let id = SharedPollId(self.last_id);
+        self.polls.insert(id, poll);
+        for id in self.by_place.insert(key, id).into_iter().chain([id]) {
+            self.tend_at(now, id);
+        }
+        Some((id, &self.polls.get(&id)?.recent))
+    }
+
+    /// Returns the changes of the poll that a receipt names. A client can forge that, so the place and the tenant must fit.
+    pub(super) fn visit(
+        &mut self,
+        now: Instant,
+        id: SharedPollId,
+        watched: &Watched,
+        tenant: Tenant,
+    ) -> Option<&RecentChanges> {
+        let poll = self.polls.get_mut(&id).filter(|poll| poll.watched == *watched)?;
+        let [first, last] = poll.tenants.map(|tenant| rank(tenant, self.salt));
+        if !(first..=last).contains(&rank(tenant, self.salt)) {
+            return None;
+        }
+        poll.used_at = now;
+        Some(&poll.recent)
+    }
+
+    /// Lets the next round of a poll wake an operation.
+    pub(super) fn wait(&mut self, id: SharedPollId, op: OpId) {
+        if let Some(poll) = self.polls.get_mut(&id) {
+            poll.waiting.insert(op);
+        }
+    }
+
+    /// Forgets a watch that has ended.
+    pub(crate) fn leave(&mut self, now: Instant, op: OpId, watch: &Watch) {
+        if let Some(id) = watch.waits_at
+            && let Some(poll) = self.polls.get_mut(&id)
+            && poll.waiting.remove(&op)
+        {
+            poll.used_at = now;
+            self.tend_at(now + KEPT_FOR, id);
+        }
+    }
+
+    /// Returns the object that was last read for a key of a watched place.
+    pub(super) fn object(&self, watched: &Watched, tenant: Tenant, place: &Place) -> Option<Bytes> {
+        self.polls.get(self.by_place.get(&key_of(watched, tenant))?)?.recent.object(place)
+    }
+
+    fn tend_at(&mut self, at: Instant, id: SharedPollId) {
+        if let Some(poll) = self.polls.get_mut(&id).filter(|poll| poll.timer.is_none_or(|timer| at < timer)) {
+            if let Some(later) = poll.timer.replace(at) {
+                self.timers.remove(&(later, id));
+            }
+            self.timers.insert((at, id));
+        }
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for poll in self.polls.values() {
+            audit.add_reservation(&poll.reservation);
+        }
+    }
+
+    pub(crate) fn check_invariants(&self, is_running: impl Fn(&OpId) -> bool) -> Result<(), Violation> {
+        for poll in self.polls.values() {
+            poll.recent.check_invariants()?;
+            ensure_count("bytes of a shared poll", poll.reservation.bytes(), poll.bytes())?;
+            ensure("a waiting watch is running", poll.waiting.iter().all(&is_running))?;
+            let is_at_work = poll.round.is_some() && !poll.waiting.is_empty();
+            ensure("a shared poll is at work or has a timer", is_at_work || poll.timer.is_some())?;
+        }
+        ensure("a place names a shared poll", self.by_place.values().all(|id| self.polls.contains_key(id)))
+    }
+}
+
+impl SharedPoll {
+    fn bytes(&self) -> usize {
+        let Place { collection, key, .. } = &self.watched.place;
+        2 * size_of::<Self>() + ROUND_BYTES + collection.len() + key.len() + self.recent.bytes()
+    }
+
+    /// Drops the rounds that are old, or beyond one response, or that take memory which requests may need. The latest round
+    /// stays at least until its watches were woken. Returns when the next one is dropped.
+    fn trim(&mut self, now: Instant, budget: &Budget) -> Option<Instant> {
+        loop {
+            self.reservation.set(self.bytes());
+            let (ended, is_latest) = self.recent.oldest()?;
+            let (bytes, bytes_max) = (self.recent.bytes(), budget.response_bytes_max());
+            let has_capacity = self.reservation.account().has_capacity(bytes_max + HEADROOM_FACTOR * bytes);
+            let until = match (has_capacity && bytes <= bytes_max, is_latest) {
+                (true, _) => ended + KEPT_FOR,
+                (false, true) => ended + TRANSIT,
+                (false, false) => now,
+            };
+            if now < until {
+                return Some(until);
+            }
+            self.recent.drop_oldest();
+        }
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Tends some of the shared polls whose timers are due.
+    pub(crate) fn tend_shared_polls(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        for _ in 0..TENDED_COUNT_MAX {
+            let SharedPolls { timers, polls, .. } = &mut self.shared_polls;
+            let Some(&(_, id)) = timers.first().filter(|(at, _)| *at <= around.now.instant) else { return };
+            timers.pop_first();
+            polls.entry(id).and_modify(|poll| poll.timer = None);
+            self.tend(around, id, out);
+        }
+    }
+
+    /// Takes the result of a round.
+    pub(crate) fn end_round(
+        &mut self,
+        around: ClusterView<'_>,
+        id: SharedPollId,
+        result: Result<ClientResponse, RequestError>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let (Some(poll), now) = (self.shared_polls.polls.get_mut(&id), around.now.instant) else { return };
+        let Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })) = result else {
+            return self.end_shared_poll(around, id, result.err(), out);
+        };
+        let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else {
+            return self.end_shared_poll(around, id, None, out);
+        };
+
+        let is_idle = rows.is_empty() && !has_aged(lsns_sum(poll.recent.marks()), &marks);
+        (poll.round, poll.wait) = (None, if is_idle { (4 * poll.wait).min(ROUND_WAIT_MAX) } else { ROUND_WAIT });
+        let bytes = rows.iter().map(|row| size_of_val(row) + row.object.len()).sum();
+        poll.recent.push(now, marks, rows, horizon);
+        let waiting = std::mem::take(&mut poll.waiting);
+        if !waiting.is_empty() {
+            poll.used_at = now;
+        }
+        self.tend(around, id, out);
+        for op in waiting {
+            self.wake_fairly(around, op, bytes, out);
+        }
+    }
+
+    /// Ends a poll that is not needed any more. Otherwise trims its memory, and starts a round if none is running.
+    fn tend(&mut self, around: ClusterView<'_>, id: SharedPollId, out: &mut Vec<Effect<T>>) {
+        let (shared, now) = (&mut self.shared_polls, around.now.instant);
+        let Some(poll) = shared.polls.get_mut(&id) else { return };
+        self.quantum.spend(poll.reservation.account().tenant(), 0);
+        let ends_at = poll.waiting.is_empty().then_some(poll.used_at + KEPT_FOR);
+        let gone = validate::keyspace(around, poll.watched.place.keyspace).err();
+        let is_replaced = shared.by_place.get(&key_of(&poll.watched, poll.tenants[0])) != Some(&id);
+        if is_replaced || gone.is_some() || ends_at.is_some_and(|at| at <= now) {
+            return self.end_shared_poll(around, id, gone, out);
+        }
+        if let Some(at) = poll.trim(now, &shared.budget).into_iter().chain(ends_at).min() {
+            shared.tend_at(at, id);
+        }
+
+        let Some(poll) = shared.polls.get(&id).filter(|poll| poll.round.is_none()) else { return };
+        let round = Watch::polling(poll.watched.clone(), PollKind::Round, poll.recent.marks().clone());
+        let (reservation, deadline) = (poll.reservation.account().reservation(), now + poll.wait + READ_WITHIN);
+        let reply = ReplySlot { origin: Origin::SharedPoll(id), caller: self.no_caller, reservation };
+        let op = self.insert(around, reply, deadline, Op::Watch(Box::new(round)));
+        self.shared_polls.polls.entry(id).and_modify(|poll| poll.round = Some(op));
+        self.step(around, op, out, Op::start);
+    }
+
+    /// Ends a poll. Its watches get the error, or else probe again.
+    fn end_shared_poll(
+        &mut self,
+        around: ClusterView<'_>,
+        id: SharedPollId,
+        error: Option<RequestError>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let shared = &mut self.shared_polls;
+        let Some(poll) = shared.polls.remove(&id) else { return };
+        let key = key_of(&poll.watched, poll.tenants[0]);
+        if shared.by_place.get(&key) == Some(&id) {
+            shared.by_place.remove(&key);
+        }
+        if let Some(at) = poll.timer {
+            shared.timers.remove(&(at, id));
+        }
+        if let Some(round) = poll.round {
+            self.remove(around.now.instant, round);
+        }
+
+        for op in poll.waiting {
+            if let Some(Op::Watch(watch)) = self.ops.get_mut(&op).map(|entry| &mut entry.op) {
+                watch.failure = error.clone().map(Box::new);
+            }
+            self.wake_fairly(around, op, 0, out);
+        }
+    }
+}
+
+fn key_of(watched: &Watched, tenant: Tenant) -> (Place, u16, u64) {
+    (watched.place.clone(), watched.partition.index, tenant.credential)
+}
+
+const fn rank(tenant: Tenant, salt: u64) -> (u64, u64) {
+    (tenant.credential, tenant.subject.wrapping_mul(salt))
+}
+
+/// Returns the tenant that pays for a poll: its only user, or else a further subject of the credential. All polls of the same
+/// users have the same one, so that many polls get no larger share.
+fn payer([first, last]: [Tenant; 2]) -> Tenant {
+    if first == last { first } else { Tenant { subject: first.subject.rotate_left(1) ^ !last.subject, ..first } }
+}
+
+/// Memory of a round beside its `held_bytes`: the operation, and the entries for it and its requests in tables and timers.
+/// `bench/cluster/run watches` measures the sum.
+const ROUND_BYTES: usize = 1_280;
+/// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent its next request by then.
+const KEPT_FOR: Duration = Duration::from_secs(5);
+/// How long a round waits for a change. While the replicas have few writes, marks do not grow old, and each round waits
+/// four times as long as the last.
+const ROUND_WAIT: Duration = Duration::from_secs(15);
+/// Replicas keep the requests of a node that has crashed for this long.
+const ROUND_WAIT_MAX: Duration = Duration::from_secs(240);
+/// Time in which a round must read its keys.
+pub(crate) const READ_WITHIN: Duration = Duration::from_secs(10);
+/// A poll keeps its rounds only while this many times their memory is free, beside that of a response.
+const HEADROOM_FACTOR: usize = 16;
+/// Polls that one tick tends. Guess: less than a millisecond.
+const TENDED_COUNT_MAX: usize = 64;

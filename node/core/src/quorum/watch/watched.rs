@@ -1,0 +1,86 @@
+//! What is watched, and how many of its replicas a watch needs.
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::id::{PARTITIONS_COUNT, Partition};
+use shoal_protocol::object::Conflict;
+
+use super::cursor::Marks;
+use crate::cluster::ring::Ring;
+use crate::quorum::tally::Tally;
+use crate::quorum::{ClusterView, validate};
+
+/// A key, a collection, or a keyspace in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Watched {
+    /// Has neither collection nor key if the whole partition is watched.
+    pub(super) place: Place,
+    pub(super) partition: Partition,
+    pub(super) conflict: Conflict,
+    /// Ties a cursor to the place. The hashes of a keyspace's partitions differ in one byte only, so that their cursors can be
+    /// compressed together.
+    pub(super) hash: u64,
+}
+
+impl Watched {
+    pub(super) fn new(around: ClusterView<'_>, place: Place, partition: Option<u16>) -> Result<Self, RequestError> {
+        let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
+        let info = validate::keyspace(around, place.keyspace)?;
+        validate::names(&place.collection, &place.key)?;
+
+        let hash = place.row_hash() ^ u64::from(partition.unwrap_or(0));
+        let partition = if let Some(index) = partition {
+            if index >= PARTITIONS_COUNT || !place.collection.is_empty() || !place.key.is_empty() {
+                return bad("no such partition, or a partition with a collection or a key");
+            }
+            Partition { class: info.spec.class, index }
+        } else if !place.key.is_empty() {
+            validate::place(info, &place)?
+        } else if info.spec.layout == KeyspaceLayout::Key || place.collection.is_empty() {
+            return bad("neither a key nor a collection");
+        } else {
+            place.partition(info.spec.class)
+        };
+
+        // A watch waits for long, and must not keep the whole buffer in which its request has arrived.
+        let [collection, key] = [&place.collection, &place.key].map(|name| Bytes::copy_from_slice(name));
+        Ok(Self { place: Place { collection, key, ..place }, partition, conflict: info.spec.conflict, hash })
+    }
+
+    /// Returns the index of the partition, if all of it is watched.
+    pub(super) fn whole_partition(&self) -> Option<u16> {
+        (self.place.collection.is_empty() && self.place.key.is_empty()).then_some(self.partition.index)
+    }
+
+    /// Returns the place of a key that a replica names. Its collection counts only if a whole partition is watched.
+    pub(super) fn place_of(&self, named: &[u8], key: &[u8]) -> Place {
+        let is_whole = self.whole_partition().is_some();
+        let collection = if is_whole { Bytes::copy_from_slice(named) } else { self.place.collection.clone() };
+        Place { keyspace: self.place.keyspace, collection, key: Bytes::copy_from_slice(key) }
+    }
+
+    /// Returns a tally that needs enough replicas of each active layout to include one with every
+    /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
+    /// of these reads must ask one of the replicas that the cursor has a mark for.
+    pub(super) fn quorum(&self, around: ClusterView<'_>, is_beginning: bool) -> Tally {
+        let layout = |ring: &Ring| {
+            let numbers = ring.numbers(self.partition.class);
+            let met_by_reads = if is_beginning { numbers.n - numbers.r + 1 } else { 0 };
+            let primaries = ring.preference(self.partition).primaries.iter().copied().collect();
+            (primaries, saturating_u8(numbers.pulls()).max(met_by_reads))
+        };
+        Tally::new(around.rings.iter().map(layout).collect())
+    }
+
+    /// Returns whether, in some layout, enough replicas were followed without a gap to report every
+    /// acknowledged write.
+    pub(super) fn leads_on(&self, around: ClusterView<'_>, marks: &Marks) -> bool {
+        around.rings.iter().any(|ring| {
+            let primaries = &ring.preference(self.partition).primaries;
+            let followed = primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
+            followed.count() >= ring.numbers(self.partition.class).pulls()
+        })
+    }
+}

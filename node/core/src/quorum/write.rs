@@ -1,0 +1,455 @@
+//! Quorum write of one object: one replica validates the write, all replicas apply it, and W acks complete it.
+//!
+//! Shape: the first replica checks the delta against its object and applies it. This is the node's own replica if it
+//! has one. Then all other replicas apply the same bytes. An operation without a session must be bound first; see
+//! `binding`.
+//! A sloppy write asks a fallback to hold it for each primary that is missing for the quorum.
+//! After its response the write waits, without its bytes, until all replicas have responded. A primary that did not
+//! acknowledge the write gets it later from one that did.
+//! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the response is
+//! success or `unknown`, never a refusal.
+
+pub(crate) mod acks;
+mod binding;
+pub(crate) mod payload;
+mod settling;
+pub(crate) mod sloppy_quorum;
+mod validating;
+pub(crate) mod validators;
+mod whole_key;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::{Context, EncodedContext};
+use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, QuorumMode, Written, check_contexts};
+use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::id::{Actor, NodeId, Partition};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{Applied, PeerResponse};
+use shoal_protocol::sorted::SortedSet;
+use shoal_protocol::time::{Hlc, Instant};
+use shoal_storage::invariants::{Violation, ensure};
+
+use self::acks::WriteAcks;
+use self::payload::{Payload, WriteRole};
+use self::sloppy_quorum::Fallbacks;
+use self::validators::Validators;
+use self::whole_key::WholeKeyCheck;
+use super::tally::{QuorumVerdict, Tally};
+use super::{ClusterView, OpContext, Step, validate};
+
+#[derive(Debug)]
+pub(crate) struct Write {
+    place: Place,
+    pub(crate) partition: Partition,
+    w: Option<u8>,
+    payload: Payload,
+    /// The delta's context and hlc, known once it is bound.
+    bound: Option<(Context, Hlc)>,
+    weak: bool,
+    mode: QuorumMode,
+    /// Whether the response contains the delta.
+    returns_delta: bool,
+    /// Whether even the first replica applies the delta without a check.
+    is_restore: bool,
+    /// Set until the write has shown that it deletes all of its key, if its caller may do nothing else.
+    whole_key: Option<Box<WholeKeyCheck>>,
+    /// The replicas that can validate the write.
+    validators: Validators,
+    /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
+    binders: SortedSet<NodeId>,
+    primaries: Vec<NodeId>,
+    /// Primaries that get the delta once it is validated.
+    others: SortedSet<NodeId>,
+    fallbacks: Fallbacks,
+    /// When fallbacks may be asked to stand in for primaries that have not responded.
+    patience: Option<Instant>,
+    /// Replicas and fallbacks that were asked and have not given their last response.
+    waiting: SortedSet<NodeId>,
+    /// Replicas that refused because of a differing view. They are asked again.
+    behind: SortedSet<NodeId>,
+    pub(crate) tally: Tally,
+    acks: WriteAcks,
+    /// Whether some replica has accepted the write, or may have.
+    may_be_stored: bool,
+    /// Whether a replica refused because its disk is nearly full.
+    is_full: bool,
+    /// Whether a replica has refused the delta for its content, for lack of space, or for the load of its sender.
+    is_unfit: bool,
+    stage: WriteStage,
+}
+
+/// How far a write has come. It never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WriteStage {
+    /// The client waits for the response.
+    Running,
+    /// The client has its response, and more acks may come.
+    Responded,
+    /// No more acks are expected, and the primaries that missed the write were noted.
+    Settled,
+}
+
+impl Write {
+    /// Creates a write from a delta that the session of the client's connection has bound.
+    pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
+        let info = validate::keyspace(around, write.place.keyspace)?;
+        check_contexts(&write.contexts)?;
+        let delta = validate::delta(around, session, &write)?;
+        info.spec.check_delta(&delta)?;
+        let has_value = delta.has_value();
+        validate::time_known(around, info, || has_value.then(|| !delta.expiring().is_empty()))?;
+        let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
+        let must_win = (info.spec.conflict.is_lww() && has_value).then_some(write.must_win);
+        let payload = Payload::Bound {
+            delta: write.delta,
+            visitor: write.can_fall_back.then_some(session),
+            must_win,
+            has_read: write.has_read,
+        };
+        let mut op = Self::new(around, info, write.place, wanted, payload)?;
+        op.is_restore = write.is_restore;
+        op.bound = Some((delta.context().clone(), delta.hlc_max()));
+        Ok(op)
+    }
+
+    fn new(
+        around: ClusterView<'_>,
+        info: &KeyspaceInfo,
+        place: Place,
+        wanted: validate::Wanted,
+        payload: Payload,
+    ) -> Result<Self, RequestError> {
+        validate::merges(info)?;
+        let partition = validate::place(info, &place)?;
+        let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
+
+        let primaries = around.rings.owners(partition);
+        let validators = Validators::of(around, &primaries);
+        let mode = wanted.quorum.unwrap_or(info.spec.quorum);
+        let fallbacks = Fallbacks::of(around, mode, partition, &primaries);
+
+        // Refuse at once if the reachable nodes cannot make a quorum.
+        let (replied, needed) = tally.reach(|node| around.alive.contains(node));
+        // Only a primary can bind an operation.
+        let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !validators.has_more();
+        if usize::from(replied) + fallbacks.left() < usize::from(needed) || cannot_bind {
+            return Err(RequestError::Unavailable { replied, needed });
+        }
+
+        Ok(Self {
+            tally,
+            others: primaries.iter().copied().collect(),
+            primaries,
+            fallbacks,
+            patience: None,
+            place,
+            partition,
+            w: wanted.w,
+            payload,
+            bound: None,
+            weak,
+            mode,
+            returns_delta: false,
+            is_restore: false,
+            whole_key: None,
+            validators,
+            binders: SortedSet::new(),
+            waiting: SortedSet::new(),
+            behind: SortedSet::new(),
+            acks: WriteAcks::default(),
+            may_be_stored: false,
+            is_full: false,
+            is_unfit: false,
+            stage: WriteStage::Running,
+        })
+    }
+
+    /// Adds the quorums of newly active layouts, and sends the delta to their holders.
+    pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
+        if self.has_responded() {
+            return;
+        }
+
+        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
+            self.tally.also(tally);
+        }
+
+        let is_validated = self.validators.at().is_none() && self.may_be_stored;
+        for node in cx.around.rings.owners(self.partition) {
+            if self.primaries.contains(&node) {
+                continue;
+            }
+            self.primaries.push(node);
+            // A node has one role in a write, because a response does not say whether it is for a hint.
+            self.fallbacks.exclude(node);
+            if self.fallbacks.primary_of(node).is_some() {
+                self.tally.lose(node);
+            } else if !is_validated {
+                self.others.insert(node);
+            } else if cx.around.alive.contains(&node) {
+                self.send(cx, node);
+            } else {
+                self.tally.lose(node);
+            }
+        }
+    }
+
+    pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.around.now.instant);
+        let step = self.send_to_next_validator(cx);
+        self.settle(cx, false);
+        step
+    }
+
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if !matches!(response, PeerResponse::Validated) {
+            self.waiting.remove(&from);
+        }
+        let is_binder = self.binders.remove(&from);
+        let is_late = is_binder && (self.has_responded() || !self.is_unbound());
+
+        let step = match (response, is_late) {
+            (response, true) => self.bound_late(cx, from, &response),
+            (PeerResponse::Bound { delta, .. }, false) => self.bound_by(cx, from, delta),
+            (PeerResponse::Validated, false) => {
+                self.validated_by(cx, from);
+                self.decide(cx)
+            }
+            (PeerResponse::Applied(applied), false) => {
+                self.validated_by(cx, from);
+                self.acked(cx, from, applied);
+                self.decide(cx)
+            }
+            (PeerResponse::Minted { delta, applied }, false) => match Object::decode(&delta) {
+                Ok(object) => {
+                    self.bound = Some((object.context().clone(), object.hlc_max()));
+                    self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+                    self.validated_by(cx, from);
+                    self.acked(cx, from, applied);
+                    self.decide(cx)
+                }
+                Err(_) => self.gone(cx, from),
+            },
+            (PeerResponse::Refused(refusal), false) => self.refused(cx, from, refusal),
+            // A response that does not fit a write.
+            _ => self.gone(cx, from),
+        };
+
+        self.settle(cx, false);
+        step
+    }
+
+    /// Continues without `node`, which will not respond but may have accepted the write.
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+        let step = self.gone(cx, node);
+        self.settle(cx, false);
+        step
+    }
+
+    /// Repeats requests that were refused because of a differing view, and replaces slow replicas.
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        for node in std::mem::take(&mut self.behind) {
+            self.send(cx, node);
+        }
+        let now = cx.around.now.instant;
+        let is_open = self.validators.until().is_none_or(|until| until > now);
+        let step = if is_open { self.decide(cx) } else { self.pass_by(cx) };
+        if let Some(at) = self.validators.until().or(self.patience).filter(|at| *at > now) {
+            cx.wake_at(at);
+        }
+        step
+    }
+
+    /// Responds to the client at its deadline, if that has not happened yet, and keeps waiting for acks.
+    pub(crate) fn out_of_time(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.has_responded() {
+            return Step::Pending;
+        }
+        let verdict = Err(self.outcome_unknown());
+        self.stage = self.stage.max(WriteStage::Responded);
+        // Ending without any ack would cost the partition an anti-entropy exchange.
+        cx.may_linger |= self.tally.responses_count() == 0;
+        self.settle(cx, false);
+        Step::Respond(verdict)
+    }
+
+    /// Ends the write at its deadline. Missing acks are noted for handoff.
+    pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
+        let verdict = Err(self.outcome_unknown());
+        self.stage = self.stage.max(WriteStage::Responded);
+        self.settle(cx, true);
+        Step::Respond(verdict)
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.payload.bytes_count()
+    }
+
+    pub(crate) fn has_responded(&self) -> bool {
+        self.stage >= WriteStage::Responded
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.stage == WriteStage::Settled
+    }
+
+    /// Returns the error of a write without quorum: `Unknown` if some replica may have stored it.
+    fn outcome_unknown(&self) -> RequestError {
+        let (acked, needed) = (self.tally.responses_count(), self.tally.needed());
+        if self.may_apply() || acked > 0 {
+            RequestError::Unknown { acked, needed }
+        } else if self.is_full {
+            RequestError::DiskFull
+        } else if self.fallbacks.is_full() {
+            RequestError::HintsFull
+        } else {
+            RequestError::Unavailable { replied: acked, needed }
+        }
+    }
+
+    /// Returns whether a replica may have applied the write.
+    fn may_apply(&self) -> bool {
+        self.may_be_stored || self.waiting.iter().any(|node| !self.binders.contains(node))
+    }
+
+    /// Stops waiting for `node`, which may have accepted the write.
+    fn gone(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+        self.waiting.remove(&node);
+        self.behind.remove(&node);
+        self.may_be_stored |= !self.binders.remove(&node);
+        self.lose(node);
+        self.validators.close(node);
+        if self.validators.at() == Some(node) {
+            return match self.payload {
+                Payload::Bound { .. } => self.send_to_next_validator(cx),
+                Payload::Unbound { .. } if !self.may_be_stored => self.send_to_next_validator(cx),
+                Payload::Unbound { .. } | Payload::Sent => self.respond(Err(self.outcome_unknown())),
+            };
+        }
+        self.decide(cx)
+    }
+
+    /// Stops counting on an ack of `node`, be it a primary or a fallback.
+    fn lose(&mut self, node: NodeId) {
+        if let Some(primary) = self.fallbacks.lose(node) {
+            if !self.waiting.contains(&primary) && !self.acks.has(primary) {
+                self.tally.lose(primary);
+            }
+        } else if !self.fallbacks.covers(node) {
+            self.tally.lose(node);
+        }
+    }
+
+    /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
+    fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
+        self.tally.count_response(self.fallbacks.note_stored(from).unwrap_or(from));
+        self.acks.take(from, applied);
+        let void: Vec<NodeId> = self.acks.void(cx.around.replaced).collect();
+        for node in void {
+            let primary = self.fallbacks.lose(node).unwrap_or(node);
+            let is_acked = self.acks.counts(primary, cx.around.replaced) || self.fallbacks.has_hint_for(primary);
+            if !is_acked {
+                self.tally.revoke(primary);
+            }
+        }
+    }
+
+    fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.has_responded() || self.validators.at().is_some() {
+            return Step::Pending;
+        }
+        self.send_to_fallbacks(cx);
+        match self.tally.verdict() {
+            QuorumVerdict::Pending => Step::Pending,
+            // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
+            QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
+            QuorumVerdict::Impossible => self.respond(Err(self.outcome_unknown())),
+            QuorumVerdict::Reached => {
+                let (context, hlc) = self.bound.clone().unwrap_or_default();
+                let delta = match &self.payload {
+                    Payload::Bound { delta, .. } if self.returns_delta => delta.clone(),
+                    Payload::Bound { .. } | Payload::Unbound { .. } | Payload::Sent => Bytes::new(),
+                };
+                self.respond(Ok(ClientResponse::Written(Written {
+                    acks: self.tally.responses_count(),
+                    fallbacks: self.fallbacks_count(),
+                    context: EncodedContext::seal(cx.around.context_keys, &self.place, &context),
+                    weak: self.weak,
+                    hlc,
+                    delta,
+                    at_least_once: false,
+                })))
+            }
+        }
+    }
+
+    fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+        self.stage = self.stage.max(WriteStage::Responded);
+        self.validators.leave();
+        Step::Respond(result)
+    }
+
+    /// Returns the number of acks that came from fallbacks.
+    fn fallbacks_count(&self) -> u8 {
+        let covered = |node: &&NodeId| self.fallbacks.has_hint_for(**node) && !self.acks.has(**node);
+        saturating_u8(self.primaries.iter().filter(covered).count())
+    }
+
+    /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
+    /// Once `patience` is over, they also stand in for primaries that have not responded yet.
+    fn send_to_fallbacks(&mut self, cx: &mut OpContext<'_>) {
+        if self.fallbacks.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
+            return;
+        }
+
+        let is_patient = self.patience.is_some_and(|until| until > cx.around.now.instant);
+        for primary in self.primaries.clone() {
+            let verdict = self.tally.verdict();
+            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
+            let is_slow = !is_patient && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
+            let is_needed = match verdict {
+                QuorumVerdict::Reached => false,
+                QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
+                QuorumVerdict::Pending => is_slow,
+            };
+            if !is_needed || self.acks.has(primary) {
+                continue;
+            }
+
+            let is_available = |node| cx.around.alive.contains(&node);
+            if let Some(fallback) = self.fallbacks.choose(primary, is_available) {
+                self.tally.hope(primary);
+                self.send(cx, fallback);
+            }
+        }
+    }
+
+    fn send(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
+        let role = match self.fallbacks.primary_of(node) {
+            Some(target) => WriteRole::StoreHint { target },
+            // While a slow replica may still bind the operation, a mint here could make it count twice.
+            None if self.is_unbound() && (node != cx.around.me || self.validators.has_passed()) => WriteRole::Bind,
+            None if self.is_restore => WriteRole::Restore,
+            None if self.validators.at().is_some() => WriteRole::Validate,
+            None => WriteRole::Apply,
+        };
+        if matches!(role, WriteRole::Bind) {
+            self.binders.insert(node);
+        }
+        // `None` if every replica was sent the write already.
+        let Some(request) = self.payload.request(&self.place, role) else { return };
+        self.waiting.insert(node);
+        cx.send_request(node, request);
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.tally.check_invariants()?;
+        // The view may know of further replaced stores, but the write looks at it only with the next ack.
+        let is_valid = |node: NodeId| self.acks.counts(node, &BTreeMap::new());
+        let has_ack = |node: &NodeId| is_valid(*node) || self.fallbacks.has_hint_for(*node);
+        ensure("W counts only valid acks", self.tally.counted().iter().all(has_ack))
+    }
+}
