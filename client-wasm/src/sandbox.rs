@@ -189,9 +189,13 @@ impl Sandbox {
                 Ok(ClientResponse::Changes(changes))
             }
             #[cfg(not(target_family = "wasm"))]
-            ClientRequest::Data(DataRequest::Backup(_) | DataRequest::Find(_) | DataRequest::GetPart(..)) => {
-                Err(RequestError::Unsupported)
-            }
+            ClientRequest::Data(
+                DataRequest::Backup(_)
+                | DataRequest::Find(_)
+                | DataRequest::GetPart(..)
+                | DataRequest::Numbered { .. }
+                | DataRequest::ProposeOnce(_),
+            ) => Err(RequestError::Unsupported),
             ClientRequest::Batch(batch) if batch.is_empty() => Ok(ClientResponse::Batch(Vec::new())),
             ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_) | DataRequest::Scan(_))
             | ClientRequest::Batch(_)

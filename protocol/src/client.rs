@@ -99,7 +99,7 @@ pub struct ClientCall {
     pub request: ClientRequest,
 }
 
-/// Reads one object from `r` replicas. `coordinator/read.rs` of the node carries it out. Clients build it in
+/// Reads one object from `r` replicas. `quorum/read.rs` of the node carries it out. Clients build it in
 /// `client-rs/src/client/operate.rs`, and the HTTP API in `http/api/target.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Get {

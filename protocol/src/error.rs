@@ -252,6 +252,22 @@ pub enum RequestError {
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("{0}")]
     Group(crate::group::GroupRefusal),
+    /// The replicas that were read lack the session's previous write to this key. This attempt changed nothing.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[error("number {number} of this session comes after {last}, the last one known at this key; try again later")]
+    NumberTooEarly {
+        /// The number of the write.
+        number: u32,
+        /// The latest number that the replicas know.
+        last: u32,
+    },
+    /// The session has used this number for another operation on this key. Nothing changed.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[error("number {number} of this session was another write to this key; use the next number")]
+    NumberReused {
+        /// The number of the write.
+        number: u32,
+    },
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
@@ -369,6 +385,10 @@ impl RequestError {
             Self::IdempotencyKeyRefused { .. } => "idempotency_key_refused",
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Group(refusal) => refusal.code(),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::NumberTooEarly { .. } => "number_too_early",
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::NumberReused { .. } => "number_reused",
         }
     }
 

@@ -5,80 +5,61 @@
 //! messages as the replicas on other nodes.
 //! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and `tick`. After each call
 //! it sends the replica requests of `poll_request`, and performs the `Effect`s that were appended.
-//! `admission` starts a request, at once or when there is time and memory for it, and `validate` and `groups` check it. From then
-//! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `backup`, `proposing` and `batch`, and `Coordinator::step` calls it for every
-//! event.
+//! `admission` starts a request, at once or when there is time and memory for it. From then on it is a quorum operation (`Op`),
+//! which `step` calls for every event, or a `Task`, which starts further requests (`tasks`). `call` delivers the responses of both.
 //! Invariants: every request gets exactly one response, at its deadline at the latest. If some replica may have
 //! stored a write, the response is success or `unknown`, never a failure. The coordinator uses no sockets and
 //! no storage; all it knows about other nodes is in `ClusterView`.
 
+mod abandoned;
 mod admission;
-mod backup;
-mod batch;
 mod call;
-mod cluster_view;
-mod confirming;
-mod effect;
-mod flow_control;
-mod groups;
 mod hot;
 mod invariants;
 mod metrics;
-mod op;
-mod proposing;
-mod quorum;
-mod read;
-mod scan;
-mod step;
+mod tasks;
 mod timers;
-mod validate;
-mod watch;
-mod write;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
-use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, RequestId, ViewId};
+use shoal_protocol::object::Limits;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
+use shoal_storage::table::Table;
 use smallvec::SmallVec;
 
+use self::abandoned::AbandonedPages;
 use self::admission::queued::QueuedWork;
-use self::call::ReplySlot;
-pub use self::call::{Call, OpId, Origin};
-pub use self::cluster_view::ClusterView;
-pub use self::effect::{Effect, OutgoingRequest, PendingHandoff};
-use self::flow_control::Flow;
-use self::flow_control::abandoned::AbandonedPages;
-pub(crate) use self::groups::GroupCall;
-use self::groups::Groups;
+use self::admission::waiting::Waiting;
+use self::call::{Origin, ReplySlot};
 pub use self::hot::HotCollection;
 use self::hot::HotCollections;
-use self::metrics::StepCounters;
 pub use self::metrics::{CoordinatorMetrics, Times};
-use self::op::Op;
-pub(crate) use self::quorum::Tally;
-use self::read::hedge::Hedge;
-use self::step::{OpContext, Step};
+use self::tasks::RunningTask;
 pub(crate) use self::timers::ACKS_WITHIN;
-pub(crate) use self::validate::{clock_dispute, clock_step, majorities, names, session_lives};
-pub use self::watch::shared::SharedPollId;
-use self::watch::shared::SharedPolls;
-pub(crate) use self::write::acks::WriteAcks;
-use self::write::validators::FullReplicas;
-#[doc(hidden)]
-pub use self::{scan::selection::rewrite_scan_cursor, watch::cursor::rewrite_watch_cursor};
-use shoal_storage::table::Table;
-
-use self::admission::waiting::Waiting;
 use crate::admission::watches::WatchCounts;
 use crate::admission::{Budget, Quantum, Reservation};
+use crate::quorum::flow_control::Flow;
+use crate::quorum::op::Op;
+use crate::quorum::read::hedge::Hedge;
+use crate::quorum::step::StepCounters;
+pub(crate) use crate::quorum::validate::{clock_dispute, clock_step, names, session_lives};
+use crate::quorum::watch::shared::SharedPolls;
+use crate::quorum::write::validators::FullReplicas;
+pub use crate::quorum::{ClusterView, Effect, OutgoingRequest, PendingHandoff};
+use crate::quorum::{OP_BYTES, OVERLOADED, OpContext, OpId, Step, overloaded};
+#[doc(hidden)]
+pub use crate::quorum::{scan::selection::rewrite_scan_cursor, watch::cursor::rewrite_watch_cursor};
+pub use crate::task::Call;
+pub(crate) use crate::task::groups::GroupCall;
+use crate::task::groups::gate::GroupGate;
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
 pub struct Coordinator<T> {
     ops: Table<OpId, RunningOp<T>>,
+    tasks: Table<OpId, RunningTask<T>>,
     /// Requests to replicas that have no response yet.
     in_flight: Table<RequestId, InFlightRequest>,
     /// When to call each operation again: at its deadline, and before that if it has asked for it.
@@ -90,8 +71,7 @@ pub struct Coordinator<T> {
     /// Writes that have their response and still wait for acks of some replicas.
     lingering_count: usize,
     watches: WatchCounts,
-    /// Responses that wait for the reads of their rows.
-    confirming_count: usize,
+    limits: Limits,
     budget: Budget,
     /// Work that waits for the processor.
     queued: QueuedWork<T>,
@@ -103,7 +83,7 @@ pub struct Coordinator<T> {
     /// Replica requests that the node has not fetched with `poll_request` yet.
     unsent: VecDeque<OutgoingRequest<T>>,
     shared_polls: SharedPolls,
-    groups: Groups<T>,
+    gate: GroupGate,
     /// The caller of the rounds of shared polls, and of the reads of groups. No client has this id.
     no_caller: T,
     full_replicas: FullReplicas,
@@ -149,13 +129,14 @@ impl<T: Copy> Coordinator<T> {
     /// not have used the same ids: a late response to one of its requests would be taken for the response to a
     /// new one.
     #[must_use]
-    pub fn new(first_id: u64, budget: Budget) -> Self
+    pub fn new(first_id: u64, budget: Budget, limits: Limits) -> Self
     where
         T: Default,
     {
         Self {
             flow: Flow::new(budget.meter()),
             ops: Table::default(),
+            tasks: Table::default(),
             in_flight: Table::default(),
             timers: BTreeSet::new(),
             next_id: first_id,
@@ -165,8 +146,8 @@ impl<T: Copy> Coordinator<T> {
             lingering_count: 0,
             watches: WatchCounts::default(),
             shared_polls: SharedPolls::new(first_id, budget.clone()),
-            groups: Groups::new(),
-            confirming_count: 0,
+            gate: GroupGate::default(),
+            limits,
             budget,
             queued: QueuedWork::new(),
             quantum: Quantum::new(),
@@ -179,15 +160,13 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Returns the number of pending requests. A batch counts as one request in addition to its items;
-    /// watches do not count, and a response that is being confirmed counts by its reads.
+    /// Returns the number of pending requests. A task counts by its requests, and watches do not count.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.queued.calls.len() + self.groups.gate.waiting_count() + self.ops.len()
+        self.queued.calls.len() + self.gate.waiting_count() + self.ops.len()
             - self.lingering_count
             - self.watches.total()
             - self.shared_polls.rounds_count
-            - self.confirming_count
     }
 
     /// Returns the number of completed writes that still wait for acks of some replicas.
@@ -209,7 +188,7 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts a request of a client. For a batch, see `start_batch`.
     pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
-        let reply = ReplySlot { origin: Origin::Outside(from), caller: from, reservation: call.account.reservation() };
+        let reply = ReplySlot::outside(from, &call.account);
         self.admit(around, reply, call, out);
     }
 
@@ -277,10 +256,23 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
+    pub fn keyspaces_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        let watches = self.ops.select(|_, entry| entry.op.is_watch());
+        for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.step(around, id, out, |op, cx| {
+                if let Op::Watch(watch) = op { watch.end_if_dropped(cx) } else { Step::Pending }
+            });
+        }
+    }
+
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
     /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
-        self.groups.forget(&is_gone);
+        let tasks = self.tasks.select(|_, running| is_gone(running.reply.caller));
+        for id in tasks.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove_task(now, id);
+        }
         self.queued.calls.extract_if(|pending| is_gone(pending.reply.caller));
         for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
@@ -288,11 +280,6 @@ impl<T: Copy> Coordinator<T> {
                     *origin = None;
                     // Until now, the client's connection has counted these bytes.
                     reservation.set(OP_BYTES + write.payload_bytes());
-                }
-                Some(&mut RunningOp { origin: Some(Origin::Write(write)), .. }) => {
-                    // The write has asked no replica, and would wait for this read until its deadline.
-                    self.remove(now, write);
-                    self.remove(now, id);
                 }
                 Some(_) | None => self.remove(now, id),
             }
@@ -310,7 +297,7 @@ impl<T: Copy> Coordinator<T> {
                 timer,
                 self.shared_polls.next_deadline(),
                 self.abandoned.next_deadline(),
-                self.groups.gate.next_deadline(),
+                self.gate.next_deadline(),
             ])
             .flatten()
             .min()
@@ -324,8 +311,7 @@ impl<T: Copy> Coordinator<T> {
         self.sweep_queued(around, out);
         self.start_waiting(around, out);
         self.fire_timers(around, out);
-        self.tend_gate(around, out);
-        self.tend_shared_polls(around, out);
+        self.wake_tasks(around, out);
     }
 
     /// Returns the operations of the selected client requests, the oldest first.
@@ -338,7 +324,11 @@ impl<T: Copy> Coordinator<T> {
         self.next_id += 1;
         let id = OpId(self.next_id);
         self.timers.insert((deadline, id));
-        self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
+        if op.is_watch()
+            && let Some(parent) = origin.task().and_then(|task| self.tasks.get_mut(&task))
+        {
+            parent.watch = Some(id);
+        }
         let account = reservation.account();
         if op.is_round() {
             self.shared_polls.rounds_count += 1;
@@ -440,7 +430,7 @@ impl<T: Copy> Coordinator<T> {
             self.timers.insert((at, id));
         }
 
-        let reads_rows = matches!(entry.op, Op::Scan(_) | Op::Confirming(_));
+        let reads_rows = matches!(entry.op, Op::Scan(_));
         self.respond_once(around, id, step, out);
         if reads_rows {
             self.read_rows(around, id, out);
@@ -464,7 +454,6 @@ impl<T: Copy> Coordinator<T> {
                 self.timers.remove(&(wake, id));
             }
             self.lingering_count -= usize::from(entry.lingers);
-            self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
             let account = entry.reservation.account();
             if entry.op.is_round() {
                 self.shared_polls.rounds_count -= 1;
@@ -481,25 +470,12 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-const fn overloaded() -> Step {
-    Step::Respond(Err(OVERLOADED))
-}
-
-/// The error for a client that uses all memory it may have.
-const OVERLOADED: RequestError = RequestError::overloaded(Resource::Memory);
-
 /// With more open requests, a read does not wait for late replicas after its response.
 const LATE_READS_MAX: usize = 256;
-/// Bytes counted for a request before replicas have responded: about what the coordinator stores for it.
-const OP_BYTES: usize = 1 << 10;
-
 /// Number of completed writes that may wait for further acks at the same time. Beyond it, the missing acks of a
 /// write are noted for handoff as soon as it completes. Guess: the writes that a node completes in the second or so
 /// before a hung replica is noticed.
 const LINGERING_MAX: usize = 10_000;
-/// Delay before a replica request is repeated that was refused because of a differing view. Guess: a few round
-/// trips, in which the two nodes exchange their views.
-pub(crate) const VIEW_RETRY: Duration = Duration::from_millis(25);
 
 #[cfg(test)]
 mod tests;

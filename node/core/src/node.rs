@@ -288,7 +288,7 @@ impl Node {
                 config.workers_count,
                 refills.as_deref(),
             )?,
-            workers: Workers::new(config.workers_count, rng.next_u64(), &budget, repair_seed),
+            workers: Workers::new(config.workers_count, rng.next_u64(), &budget, config.limits.objects, repair_seed),
             budget,
             cluster_work: ClusterWork::new(),
             lookups: Lookups::default(),

@@ -43,7 +43,6 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use prometheus_client::registry::Registry;
-use shoal_protocol::object::Limits;
 use socket2::SockRef;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_local;
@@ -80,8 +79,6 @@ pub(crate) struct Web {
     pub(crate) certificates: Arc<WebCertificates>,
     pub(crate) time: NodeTime,
     pub(crate) cache: Arc<MetadataCache>,
-    /// The limits of objects.
-    pub(crate) limits: Limits,
 }
 
 impl Web {
@@ -92,7 +89,6 @@ impl Web {
             certificates,
             time: NodeTime::default(),
             cache: Arc::default(),
-            limits: config.limits.node.objects,
         }
     }
 }

@@ -61,8 +61,20 @@ pub enum DataRequest {
     /// Read or count a page of the rows that match a query. Response: `Page`. Browsers use the JSON API for it.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Find(Box<super::Find>),
-    /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole object. Only a node's own
-    /// HTTP API makes this request, so it has no encoding.
+    /// Apply an operation that the node binds in this connection's session. It can be repeated at any node and counts once.
+    /// Without a `quorum` it is strict. Response: `Written`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Numbered {
+        /// The operation.
+        operate: Box<Operate>,
+        /// Its position among the session's writes to this key, from 1.
+        number: u32,
+    },
+    /// Like `Propose`, for a write that its sender will not repeat. The node replaces an idempotency key that is refused.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    ProposeOnce(Proposal),
+    /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole object. Only a node
+    /// itself makes this request, so it has no encoding.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[serde(skip)]
     GetPart(Box<Get>, crate::object::Footprint),

@@ -6,7 +6,7 @@ use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, Scan, ScanSc
 use crate::access::Right;
 use crate::address::Place;
 use crate::causality::{Context, EncodedContext};
-use crate::conditional::Change;
+use crate::conditional::{Change, Proposal};
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::object::{DecodeError, Object, Operation};
@@ -47,6 +47,10 @@ impl DataRequest {
                 operate.operation.bytes_count() + operate.offline.as_ref().map_or(0, |terms| terms.removal.len())
             }
             Self::Propose(proposal) => proposal.written_bytes(),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Numbered { operate, .. } => operate.operation.bytes_count(),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::ProposeOnce(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => 0,
@@ -75,7 +79,7 @@ impl DataRequest {
             | Self::Watch(_)
             | Self::Propose(_) => None,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::GetPart(..) => None,
+            Self::GetPart(..) | Self::Numbered { .. } | Self::ProposeOnce(_) => None,
         }
     }
 
@@ -89,7 +93,9 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
             Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) => 0,
+            Self::Backup(_) | Self::Find(_) | Self::ProposeOnce(_) => 0,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Numbered { operate, .. } => bytes_of(operate.context.as_slice()),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::GetPart(get, _) => bytes_of(get.min_ctx.as_slice()),
         }
@@ -103,11 +109,11 @@ impl DataRequest {
                 .map_or_else(|error| error == DecodeError::TooMany, |delta| delta.is_removal() && !delta.has_marks()),
             Self::Operate(operate) => matches!(operate.operation, Operation::Delete),
             Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
-            // A fencing token would stay, and refuse the owner's writes.
-            Self::Propose(proposal) => proposal
-                .write
-                .as_ref()
-                .is_some_and(|one| matches!(one.change, Change::Delete { .. }) && one.fence.is_none()),
+            Self::Propose(proposal) => is_plain_delete(proposal),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Numbered { operate, .. } => matches!(operate.operation, Operation::Delete),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::ProposeOnce(proposal) => is_plain_delete(proposal),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => false,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => false,
@@ -123,8 +129,11 @@ impl DataRequest {
             Self::Write(write) => at(Right::Write, &write.place),
             Self::Operate(operate) => at(Right::Write, &operate.place),
             Self::OperateOnCopy(operate) => at(Right::Write, &operate.place),
-            Self::Propose(proposal) if proposal.write.is_some() => at(Right::Write, &proposal.place),
-            Self::Propose(proposal) => at(Right::Read, &proposal.place),
+            Self::Propose(proposal) => key_of(proposal),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Numbered { operate, .. } => at(Right::Write, &operate.place),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::ProposeOnce(proposal) => key_of(proposal),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(request) => {
                 Subject { right: Right::Read, keyspace: request.keyspace(), collection: None, key: None }
@@ -221,6 +230,15 @@ pub fn check_batch(items: &[BatchItem]) -> Result<(), RequestError> {
 
 fn at(right: Right, place: &Place) -> Subject<'_> {
     Subject { right, keyspace: place.keyspace, collection: Some(&place.collection), key: Some(&place.key) }
+}
+
+fn key_of(proposal: &Proposal) -> Subject<'_> {
+    at(if proposal.write.is_some() { Right::Write } else { Right::Read }, &proposal.place)
+}
+
+/// A fencing token would stay, and refuse the owner's writes.
+fn is_plain_delete(proposal: &Proposal) -> bool {
+    proposal.write.as_ref().is_some_and(|one| matches!(one.change, Change::Delete { .. }) && one.fence.is_none())
 }
 
 fn scope_of(scan: &Scan) -> Subject<'_> {

@@ -26,6 +26,7 @@ mod history;
 mod lasting;
 mod mix;
 pub mod mutant;
+mod numbered;
 mod oracle;
 pub mod overload;
 pub mod paper;
@@ -53,6 +54,7 @@ use self::client::Client;
 use self::dice::Dice;
 use self::history::History;
 use self::mutant::Mutant;
+use self::numbered::NumberedClients;
 use self::scenario::Scenario;
 use self::story::Story;
 use self::trace::Trace;
@@ -130,6 +132,7 @@ struct Sim {
     world: World,
     history: History,
     clients: Vec<Client>,
+    numbered: NumberedClients,
     admin: Admin,
     watchers: Vec<Watcher>,
     watches: bool,
@@ -172,7 +175,18 @@ impl Sim {
         let history = History::default();
         let watchers = Vec::new();
         let watches = options.watches;
-        Self { scenario, world, history, clients, admin, watchers, watches, is_stormy: false, wrong_clocks: None }
+        Self {
+            scenario,
+            world,
+            history,
+            clients,
+            numbered: NumberedClients::default(),
+            admin,
+            watchers,
+            watches,
+            is_stormy: false,
+            wrong_clocks: None,
+        }
     }
 
     fn play(&mut self, options: Options) {
@@ -200,6 +214,9 @@ impl Sim {
             return self.live_days();
         } else if options.consistent {
             return self.call_conditionally();
+        }
+        if options.story.is_none() {
+            self.numbered = NumberedClients::new(&mut self.world.dice, &self.history, self.clients.len());
         }
         for client in 0..self.clients.len() {
             self.world.wake(Duration::ZERO, Wake::Client(client));
@@ -260,6 +277,9 @@ impl Sim {
         let world = &mut self.world;
         let history = &mut self.history;
         match outside {
+            Outside::Response { attempt, outcome, .. } if self.numbered.has_sent(attempt) => {
+                self.numbered.on_response(world, attempt, *outcome);
+            }
             Outside::Response { client, attempt, outcome } if client > self.clients.len() => {
                 self.watchers[client - self.clients.len() - 1].on_response(world, attempt, *outcome);
             }
@@ -267,7 +287,10 @@ impl Sim {
                 Some(client) => client.on_response(world, history, attempt, *outcome),
                 None => self.admin.on_response(attempt, *outcome),
             },
-            Outside::Wake(Wake::Client(client)) => self.clients[client].woken(world, history),
+            Outside::Wake(Wake::Client(client)) => {
+                self.clients[client].woken(world, history);
+                self.numbered.woken(world, client);
+            }
             Outside::Wake(Wake::Watcher(index, attempt)) => self.watchers[index].woken(world, attempt),
             Outside::Wake(Wake::Operation(client, op)) => self.clients[client].drive(world, history, op),
             Outside::Wake(Wake::Nemesis) if self.is_stormy => {

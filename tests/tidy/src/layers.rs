@@ -8,7 +8,18 @@ use super::{File, Finding};
 
 /// Source folders, each with its layers from the lowest one up. Modules of one layer do not import each other.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("node/core/src/", &["admission cluster", "coordinator repair replica", "decommission gc paxos", "report", "node"]),
+    (
+        "node/core/src/",
+        &[
+            "admission cluster",
+            "quorum",
+            "task",
+            "coordinator repair replica",
+            "decommission gc paxos",
+            "report",
+            "node",
+        ],
+    ),
     (
         "node/server/src/",
         &["json limits os", "auth", "tls", "config quic", "telemetry", "connection", "http peer", "runtime", "testing"],
@@ -66,7 +77,9 @@ mod tests {
 
     #[test]
     fn a_module_imports_only_lower_layers() {
-        assert!(broken("node/core/src/coordinator/quorum.rs", "use crate::cluster::ring::Ring;").is_empty());
+        assert!(broken("node/core/src/quorum/tally.rs", "use crate::cluster::ring::Ring;").is_empty());
+        assert_eq!(broken("node/core/src/quorum/write.rs", "use crate::task::Task;").len(), 1);
+        assert_eq!(broken("node/core/src/task/batch.rs", "use crate::coordinator::Coordinator;").len(), 1);
         assert_eq!(broken("node/core/src/coordinator.rs", "fn f(x: crate::replica::Fence) {}").len(), 1);
         assert_eq!(broken("node/server/src/quic/endpoint.rs", "use crate::runtime::Server;").len(), 1);
         assert_eq!(broken("node/src/terminal.rs", "use crate::data::Target;").len(), 1);

@@ -309,7 +309,12 @@ impl FakeCluster {
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => world.routes(),
             ClientRequest::Data(DataRequest::Backup(request)) => Ok(super::backups::respond(*request)),
             ClientRequest::Data(DataRequest::Find(find)) => Ok(ClientResponse::Page(world.page(&find.scan))),
-            ClientRequest::Data(DataRequest::OperateOnCopy(_) | DataRequest::GetPart(..))
+            ClientRequest::Data(
+                DataRequest::OperateOnCopy(_)
+                | DataRequest::GetPart(..)
+                | DataRequest::Numbered { .. }
+                | DataRequest::ProposeOnce(_),
+            )
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => {

@@ -10,8 +10,8 @@ use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
 
 use crate::admission::{Audit, RESPONSE_WITHIN, Reservation};
-use crate::quorum::op::Op;
 use crate::coordinator::{ClusterView, Coordinator, OpId, OutgoingRequest, RunningOp};
+use crate::quorum::op::Op;
 
 /// The pages that replicas still read for scans that were given up, each with the time until which it counts.
 #[derive(Debug, Default)]

@@ -6,17 +6,21 @@
 //! A replica that *validates* a write does something else; see `validators`.
 
 pub(crate) mod queued;
-pub(crate) mod size;
 pub(crate) mod waiting;
 
+use shoal_protocol::access::Right;
 use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
 
 use self::queued::PendingCall;
-use super::batch::Batch;
+use super::{Call, ClusterView, Coordinator, Effect, GroupCall, OP_BYTES, OVERLOADED, Origin, ReplySlot};
+use crate::admission::{QUANTUM_BYTES, WatchDemand};
 use crate::quorum::op::Op;
-use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
-use crate::admission::{QUANTUM_BYTES, SWEEP_EVERY, WatchDemand};
+use crate::quorum::validate;
+use crate::task::batch::Batch;
+use crate::task::groups::gating::{Gated, need_of};
+use crate::task::groups::task::GroupTask;
+use crate::task::{Execution, Task};
 
 impl<T: Copy> Coordinator<T> {
     /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.
@@ -28,45 +32,46 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, items) = call.split();
-        let reservation = client.account.reservation();
-        if let Err(error) = check_batch(&items) {
-            out.push(Effect::Respond { to: from, result: Err(error), reservation });
-            return;
+        let reply = ReplySlot::outside(from, &client.account);
+        match check_batch(&items) {
+            Ok(()) => self.start_task(around, reply, client.with(Task::Batch(Box::new(Batch::new(items)))), out),
+            Err(error) => self.deliver(around, reply, Err(error), out),
         }
-        // The batch expires after its items, also after those that have not started. Their memory counts at the
-        // client's connection, and only until the batch completes.
-        let expires = client.deadline.max(around.now.instant) + SWEEP_EVERY;
-        let batch = Op::Batch(Batch::new(items.len()));
-        let id =
-            self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, reservation }, expires, batch);
-        for (index, item) in items.into_iter().enumerate() {
-            let call = client.clone().with(item.into());
-            let reply = ReplySlot {
-                origin: Origin::Batch { op: id, index },
-                caller: from,
-                reservation: call.account.reservation(),
-            };
-            self.admit(around, reply, call, out);
+    }
+
+    /// Starts a request about groups. A caller that is no user must be an operator.
+    pub(crate) fn start_group(
+        &mut self,
+        around: ClusterView<'_>,
+        from: T,
+        call: Call<GroupCall>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let (client, request) = call.split();
+        let reply = ReplySlot::outside(from, &client.account);
+        match GroupTask::new(request, client.rights.user()) {
+            Ok(task) => self.start_task(around, reply, client.with(Task::Group(Box::new(task))), out),
+            Err(error) => self.deliver(around, reply, Err(error), out),
         }
     }
 
     /// Starts a request, or lets it wait for its group or for the processor.
-    #[inline]
-    pub(super) fn admit(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
-        if call.rights.policy().is_some() {
-            self.admit_by_policy(around, reply, call, out);
-        } else {
-            self.start_or_queue(around, reply, call, out);
-        }
-    }
-
-    pub(super) fn start_or_queue(
+    pub(super) fn admit(
         &mut self,
         around: ClusterView<'_>,
         mut reply: ReplySlot<T>,
         call: Call,
         out: &mut Vec<Effect<T>>,
     ) {
+        if call.rights.policy().is_some()
+            && self.granted(reply.origin).is_none()
+            && let Some(need) = need_of(around, &call)
+        {
+            self.quantum.spend(call.account.tenant(), call.request.written_bytes());
+            let (client, request) = call.split();
+            return self.start_task(around, reply, client.with(Task::Gated(Box::new(Gated::new(need, request)))), out);
+        }
+
         // A scan takes its memory in `start_waiting`.
         if call.request.scan().is_none() && !reply.reservation.grow_to(OP_BYTES) {
             self.deliver(around, reply, Err(OVERLOADED), out);
@@ -77,23 +82,30 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Returns the right with which a request has passed the gate, if it comes from there.
+    fn granted(&self, origin: Origin<T>) -> Option<Right> {
+        self.gate.right_of(origin.task()?.0)
+    }
+
+    /// Returns the error for a read that belongs to a batch whose response is full.
+    fn refusal_of_batch(&self, origin: Origin<T>) -> Option<RequestError> {
+        let parent = self.tasks.get(&origin.task()?)?;
+        if let Task::Batch(batch) = &parent.task {
+            batch.refuses_reads()
+        } else {
+            self.refusal_of_batch(parent.reply.origin)
+        }
+    }
+
     /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or if it is a
     /// read and the response of its batch is full.
     fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
         let PendingCall { reply, call, .. } = late;
         self.quantum.spend(call.account.tenant(), 0);
-        let refusal = match self.groups.gate.origin_behind(reply.origin) {
-            _ if call.deadline <= around.now.instant => Some(RequestError::overloaded(Resource::Cpu)),
-            Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
-                self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
-            }
-            Origin::Batch { .. }
-            | Origin::Outside(_)
-            | Origin::Write(_)
-            | Origin::SharedPoll(_)
-            | Origin::Gate(_)
-            | Origin::GroupRead(_)
-            | Origin::GroupTask { .. } => None,
+        let refusal = if call.deadline <= around.now.instant {
+            Some(RequestError::overloaded(Resource::Cpu))
+        } else {
+            self.refusal_of_batch(reply.origin).filter(|_| matches!(call.request, DataRequest::Get(_)))
         };
         match refusal {
             Some(error) => self.deliver(around, reply, Err(error), out),
@@ -101,58 +113,31 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Checks a request and starts its operation.
-    pub(super) fn start_one(
-        &mut self,
-        around: ClusterView<'_>,
-        reply: ReplySlot<T>,
-        call: Call,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let Call { session, rights, account, deadline, request } = call;
+    /// Checks a request and starts its operation or task.
+    fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
+        let (client, request) = call.split();
         // Checking a request takes time, also if it is refused.
-        self.quantum.spend(account.tenant(), start_bytes(&request));
-        let gated = if let Origin::Gate(number) = reply.origin { Some(number) } else { None };
-        let granted = gated.and_then(|number| self.groups.gate.right_of(number));
-        let op = validate::permit(around, &rights, &request, granted).and_then(|refusal_of_parts| {
+        self.quantum.spend(client.account.tenant(), start_bytes(&request));
+        let granted = self.granted(reply.origin);
+        let execution = validate::permit(around, &client.rights, &request, granted).and_then(|refusal_of_parts| {
             if let DataRequest::Watch(watch) = &request {
-                account.check_watches(WatchDemand::of(watch).count)?;
-                self.watches.check(&account, WatchDemand::of(watch))?;
+                client.account.check_watches(WatchDemand::of(watch).count)?;
+                self.watches.check(&client.account, WatchDemand::of(watch))?;
             }
             let subject = request.subject();
             self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
-            let mut op = Op::new(around, session, &rights, request)?;
-            if let (Op::Write(write), Some(refusal)) = (&mut op, refusal_of_parts) {
-                write.demand_whole_key(around, session, refusal);
-            }
-            Ok(op)
+            Execution::of(around, &client, request, refusal_of_parts)
         });
 
-        match op {
+        match execution {
             Err(error) => self.deliver(around, reply, Err(error), out),
-            Ok(op) => {
+            Ok(Execution::Task(task)) => self.start_task(around, reply, client.with(task), out),
+            Ok(Execution::Op(op)) => {
                 let is_scan = matches!(op, Op::Scan(_));
-                let read = op.read_before(around);
-                let caller = reply.caller;
-                let gated_watch = gated.filter(|_| op.is_watch());
-                let id = self.insert(around, reply, deadline, op);
-                if let Some(number) = gated_watch {
-                    self.groups.gate.watch(around.now.instant, number, id);
-                }
+                let id = self.insert(around, reply, client.deadline, op);
                 if is_scan {
-                    self.waiting.push(around.now.instant, &account, id);
+                    self.waiting.push(around.now.instant, &client.account, id);
                     self.start_waiting(around, out);
-                } else if let Some(read) = read {
-                    // The write keeps at least half of the client's time.
-                    let deadline = around.now.instant + deadline.since(around.now.instant) / 2;
-                    let reply = ReplySlot { origin: Origin::Write(id), caller, reservation: account.reservation() };
-                    match read {
-                        Ok(read) => {
-                            let id = self.insert(around, reply, deadline, read);
-                            self.step(around, id, out, Op::start);
-                        }
-                        Err(error) => self.deliver(around, reply, Err(error), out),
-                    }
                 } else {
                     self.step(around, id, out, Op::start);
                 }

@@ -1,47 +1,22 @@
-//! A client's request as the coordinator gets it, and where the response goes.
+//! The way of a response: to the client, or back to the task that has made the request.
 
-use shoal_protocol::access::Rights;
-use shoal_protocol::client::{ClientResponse, DataRequest};
-use shoal_protocol::error::RequestError;
-use shoal_protocol::id::Actor;
-use shoal_protocol::policy::GroupId;
-use shoal_protocol::time::Instant;
+use shoal_protocol::client::DataRequest;
 
-use super::admission::size;
-use super::confirming::Unconfirmed;
-use crate::quorum::op::Op;
-use super::watch::shared::{READ_WITHIN, SharedPollId};
-use super::{ClusterView, Coordinator, Effect, Step};
+use super::{Call, ClusterView, Coordinator, Effect, OpId, RunningOp, Step};
 use crate::admission::{Account, Reservation};
+use crate::quorum::op::Op;
+use crate::quorum::watch::shared::READ_WITHIN;
+use crate::quorum::{CONFIRMED_ROWS_MAX, size};
+use crate::task::confirming::Confirming;
+use crate::task::{RequestResult, Task};
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin<T> {
+pub(super) enum Origin<T> {
     /// To the client. The value is the node's id for the client's request.
     Outside(T),
-    /// To a batch, or to a response that reads its rows. It responds to the client when it has the responses to all its
-    /// items.
-    Batch {
-        /// The operation of the batch.
-        op: OpId,
-        /// The position of the request in the batch.
-        index: usize,
-    },
-    /// To a write, which starts when it has the response to this read.
-    Write(OpId),
-    /// To the shared poll of which this is a round.
-    SharedPoll(SharedPollId),
-    /// To the gate, which has allowed the request under this number because of a group.
-    Gate(u64),
-    /// To the requests that wait for the row of this group.
-    GroupRead(GroupId),
-    /// To a request about groups.
-    GroupTask {
-        /// The request.
-        task: OpId,
-        /// The position of the row among those that it reads.
-        index: usize,
-    },
+    /// To the task that has started the request with this index. A scan gets the reads of its keys in the same way.
+    Task { id: OpId, index: usize },
 }
 
 /// The place that is reserved for the response to a request.
@@ -54,48 +29,23 @@ pub(super) struct ReplySlot<T> {
     pub(super) reservation: Reservation,
 }
 
-/// Identifies an operation in flight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OpId(pub(super) u64);
-
-/// A client's request, and what the node knows about the client.
-#[derive(Clone, Debug)]
-pub struct Call<R = DataRequest> {
-    /// The session of the client's connection.
-    pub session: Actor,
-    /// The client's access rights.
-    pub rights: Rights,
-    /// The client's share of the memory.
-    pub account: Account,
-    /// When the client stops waiting for the response.
-    pub deadline: Instant,
-    pub request: R,
-}
-
-impl<R> Call<R> {
-    /// Separates the request from what the node knows about the client.
-    #[must_use]
-    pub fn split(self) -> (Call<()>, R) {
-        let Self { session, rights, account, deadline, request } = self;
-        (Call { session, rights, account, deadline, request: () }, request)
+impl<T> Origin<T> {
+    pub(super) const fn task(&self) -> Option<OpId> {
+        if let Self::Task { id, .. } = self { Some(*id) } else { None }
     }
 }
 
-impl Call<()> {
-    /// Adds a request of the same client.
-    #[must_use]
-    pub fn with<R>(self, request: R) -> Call<R> {
-        let Self { session, rights, account, deadline, request: () } = self;
-        Call { session, rights, account, deadline, request }
+impl<T: Copy> ReplySlot<T> {
+    pub(super) fn outside(caller: T, account: &Account) -> Self {
+        Self { origin: Origin::Outside(caller), caller, reservation: account.reservation() }
     }
 }
 
 impl<T: Copy> Coordinator<T> {
     /// Gives the caller the response that a step has found, and drops the operation if it has ended.
     pub(super) fn respond_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
-        let origin = self.ops.get(&id).and_then(|entry| entry.origin);
-        let page = if let Some(Origin::Batch { op, .. }) = origin { self.ops.get(&op) } else { None };
-        let is_for_page = page.is_some_and(|entry| matches!(entry.op, Op::Scan(_)));
+        let parent = self.ops.get(&id).and_then(|entry| entry.origin?.task());
+        let is_for_page = parent.is_some_and(|scan| self.ops.get(&scan).is_some());
         let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
         let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
         if matches!(step, Step::Respond(Ok(_))) {
@@ -115,9 +65,10 @@ impl<T: Copy> Coordinator<T> {
             let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
             match (entry.op.unconfirmed_keyspace(), result) {
                 (Some(keyspace), Ok(response)) => {
-                    let is_pinned = entry.op.is_pinned();
+                    let task = Task::Confirming(Box::new(Confirming::new(keyspace, entry.op.is_pinned(), response)));
                     let deadline = if entry.op.is_round() { now + READ_WITHIN } else { deadline };
-                    self.confirm(around, reply, Unconfirmed { keyspace, is_pinned, deadline, response }, out)
+                    let node = Call::of_node(reply.reservation.account().clone(), deadline);
+                    self.start_task(around, reply, node.with(task), out);
                 }
                 (_, result) => self.deliver(around, reply, result, out),
             }
@@ -125,53 +76,47 @@ impl<T: Copy> Coordinator<T> {
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
     }
 
-    /// Sends a response to the client, or passes it to the operation that waits for it.
+    /// Sends a response to the client, or passes it to the task that waits for it.
     pub(super) fn deliver(
         &mut self,
         around: ClusterView<'_>,
         reply: ReplySlot<T>,
-        result: Result<ClientResponse, RequestError>,
+        result: RequestResult,
         out: &mut Vec<Effect<T>>,
     ) {
-        let ReplySlot { origin, caller, reservation } = reply;
+        let ReplySlot { origin, reservation, .. } = reply;
         match origin {
             Origin::Outside(to) => out.push(Effect::Respond { to, result, reservation }),
-            Origin::Gate(_) => self.leave_gate(around, ReplySlot { origin, caller, reservation }, result, out),
-            Origin::GroupRead(id) => {
-                self.quantum.spend(reservation.account().tenant(), reservation.bytes());
+            Origin::Task { id, index } if self.ops.get(&id).is_some() => {
+                // The scan has reserved memory for its whole page.
                 drop(reservation);
-                self.end_group_read(around, id, result, out);
-            }
-            Origin::GroupTask { task, index } => {
-                self.quantum.spend(reservation.account().tenant(), reservation.bytes());
-                drop(reservation);
-                self.record_for_task(around, task, index, result);
-                self.run_task(around, task, out);
-            }
-            Origin::SharedPoll(id) => {
-                drop(reservation);
-                self.end_round(around, id, result, out);
-            }
-            Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
-                Op::Write(write) => write.start_after(cx, result),
-                Op::Read(_)
-                | Op::Scan(_)
-                | Op::Watch(_)
-                | Op::Changes(_)
-                | Op::Batch(_)
-                | Op::Proposing(_)
-                | Op::Confirming(_) => Step::Pending,
-            }),
-            Origin::Batch { op, index } => {
-                // The batch counts the bytes of its items' responses itself.
-                drop(reservation);
-                self.step(around, op, out, |op, cx| match op {
-                    Op::Batch(batch) => batch.record(cx, index, result),
-                    Op::Confirming(confirming) => confirming.record(index, result),
-                    Op::Scan(scan) => scan.on_read(cx, index, result),
-                    Op::Read(_) | Op::Write(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) => Step::Pending,
+                self.step(around, id, out, |op, cx| {
+                    if let Op::Scan(scan) = op { scan.on_read(cx, index, result) } else { Step::Pending }
                 });
             }
+            Origin::Task { id, index } => self.step_task(around, id, out, |task, cx| {
+                // A task that passes the result on passes its reservation on, too, with any overdraft.
+                if reservation.bytes() >= cx.reservation.bytes() {
+                    *cx.reservation = reservation;
+                } else {
+                    drop(reservation);
+                }
+                task.on_result(cx, index, result);
+            }),
+        }
+    }
+
+    /// Begins further reads of the keys of a scan. A client with many requests gets one read at a time.
+    pub(super) fn read_rows(&mut self, around: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
+        while let Some(RunningOp { op: Op::Scan(scan), reservation, caller, deadline, .. }) = self.ops.get_mut(&id)
+            && let is_busy = reservation.account().requests_count() >= CONFIRMED_ROWS_MAX
+            && let Some((index, get)) = scan.begin_read(is_busy, self.budget.response_bytes_max())
+        {
+            // The rights were checked for the scan.
+            let call = Call::of_node(reservation.account().clone(), *deadline).with(DataRequest::Get(get));
+            let origin = Origin::Task { id, index };
+            let reply = ReplySlot { origin, caller: *caller, reservation: call.account.reservation() };
+            self.admit(around, reply, call, out);
         }
     }
 }

@@ -3,18 +3,17 @@
 
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
-use crate::quorum::op::Op;
 use super::{Coordinator, RunningOp};
 use crate::admission::Audit;
+use crate::quorum::op::Op;
 
 impl<T: Copy> Coordinator<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.flow.check_invariants()?;
-        self.groups.check_invariants()?;
+        self.gate.check_invariants()?;
 
         let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
         ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
-        ensure_count("confirmations", self.confirming_count, count(|entry| matches!(entry.op, Op::Confirming(_))))?;
 
         let rounds_count = count(|entry| entry.op.is_round());
         ensure_count("rounds of shared polls", self.shared_polls.rounds_count, rounds_count)?;
@@ -28,7 +27,7 @@ impl<T: Copy> Coordinator<T> {
                 Op::Write(write) => write.check_invariants()?,
                 Op::Scan(scan) => scan.check_invariants()?,
                 Op::Watch(watch) => watch.check_invariants()?,
-                Op::Changes(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {}
+                Op::Changes(_) | Op::Proposing(_) => {}
             }
         }
 
@@ -47,7 +46,10 @@ impl<T: Copy> Coordinator<T> {
             }
         }
         self.queued.audit(audit);
-        self.groups.audit(audit);
+        for (_, running) in self.tasks.select(|_, _| true) {
+            audit.add_reservation(&running.reply.reservation);
+        }
+        self.gate.audit(audit);
         self.abandoned.audit(audit);
         self.shared_polls.audit(audit);
     }

@@ -13,6 +13,7 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::sorted::SortedMap;
 
 use crate::quorum::op::Op;
+use crate::quorum::step::StepCounters;
 
 #[derive(Clone, Debug, Default)]
 pub struct CoordinatorMetrics {
@@ -24,28 +25,6 @@ pub struct CoordinatorMetrics {
     pub noted: StepCounters,
     /// How each node responded, this one included.
     pub replicas: SortedMap<NodeId, ReplicaMetrics>,
-}
-
-/// Counts that operations add while they run.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StepCounters {
-    /// Replicas that reads asked in addition, because the first ones were slow.
-    pub hedges: u64,
-    /// Rows that scans and queries found.
-    pub live_rows: u64,
-    /// Rows that scans skipped, because they are deleted or have expired.
-    pub deleted_rows: u64,
-    /// Rows that scans and queries skipped, because they do not match.
-    pub filtered_rows: u64,
-}
-
-impl StepCounters {
-    pub(super) fn add(&mut self, other: &Self) {
-        self.hedges += other.hedges;
-        self.live_rows += other.live_rows;
-        self.deleted_rows += other.deleted_rows;
-        self.filtered_rows += other.filtered_rows;
-    }
 }
 
 /// How a replica responded.
@@ -69,7 +48,7 @@ impl CoordinatorMetrics {
             Op::Write(_) => self.writes.note(took),
             Op::Proposing(proposing) if proposing.is_write() => self.writes.note(took),
             Op::Proposing(_) => self.reads.note(took),
-            Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Batch(_) | Op::Confirming(_) => {}
+            Op::Scan(_) | Op::Watch(_) | Op::Changes(_) => {}
         }
     }
 

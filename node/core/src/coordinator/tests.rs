@@ -2,6 +2,7 @@
 //! shows as a diff.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::access::Rights;
@@ -11,7 +12,7 @@ use shoal_protocol::client::{
     self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode,
 };
 use shoal_protocol::distance::Distance;
-use shoal_protocol::error::Resource;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, RefillCount, ReplicationClass, ViewId};
 use shoal_protocol::index::Index;
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
@@ -38,6 +39,7 @@ mod shared_polls;
 mod shares;
 mod slow_validators;
 mod sums;
+mod tasks;
 mod validation;
 mod watching;
 mod words;
@@ -86,7 +88,7 @@ impl Scene {
         let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
 
         Self {
-            coordinator: Coordinator::new(0, Budget::new(256 << 20)),
+            coordinator: Coordinator::new(0, Budget::new(256 << 20), Limits::default()),
             rings: Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
             alive: (1..=3).map(NodeId).collect(),
             suspects: BTreeSet::new(),

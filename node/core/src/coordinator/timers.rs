@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use shoal_protocol::time::Instant;
 
-use crate::quorum::op::Op;
 use super::{ClusterView, Coordinator, Effect, OP_BYTES, RunningOp, overloaded};
 use crate::admission::QUANTUM_BYTES;
+use crate::quorum::op::Op;
 
 impl<T: Copy> Coordinator<T> {
     /// Handles the timers that are due, the earliest first.

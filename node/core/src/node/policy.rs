@@ -125,7 +125,7 @@ mod tests {
             }
         }
 
-        assert_eq!(writes.len(), 6);
+        assert_eq!(writes.len(), 7);
         rig.is_storing = true;
         for write in &writes {
             let refusals = callers.each_ref().map(|by| refusal(&mut rig, by, write));

@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use shoal_protocol::id::RequestId;
+use shoal_protocol::object::Limits;
 use shoal_protocol::time::{Instant, Now};
 
 use self::clients::Accounts;
@@ -197,10 +198,10 @@ impl Worker {
 
 impl WorkerState {
     /// Creates the state of a worker. `random` must differ from that of the node's earlier processes.
-    pub(super) fn new(id: WorkerId, random: u64, budget: &Budget, mut seed: [u8; 32]) -> Self {
+    pub(super) fn new(id: WorkerId, random: u64, budget: &Budget, limits: Limits, mut seed: [u8; 32]) -> Self {
         seed[0] ^= id.0;
         Self {
-            coordinator: Coordinator::new(id.first_request_id(random), budget.clone()),
+            coordinator: Coordinator::new(id.first_request_id(random), budget.clone(), limits),
             proposer: Proposer::new(id.first_request_id(random), StoredResultLimits::default(), seed),
             cpu: Scheduling::new(budget.meter()),
             accounts: Accounts::default(),

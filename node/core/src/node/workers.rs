@@ -10,6 +10,7 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientRequest, DataRequest, ScanScope};
 use shoal_protocol::id::{Partition, RequestId};
+use shoal_protocol::object::Limits;
 use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::CellId;
@@ -27,8 +28,10 @@ use crate::replica::{IncomingRequest, Replica, ReplicaEffect};
 pub(super) struct Workers(Vec<Option<Box<WorkerState>>>);
 
 impl Workers {
-    pub(super) fn new(count: u8, random: u64, budget: &Budget, seed: [u8; 32]) -> Self {
-        Self((0..count).map(|id| Some(Box::new(WorkerState::new(WorkerId(id), random, budget, seed)))).collect())
+    pub(super) fn new(count: u8, random: u64, budget: &Budget, limits: Limits, seed: [u8; 32]) -> Self {
+        Self(
+            (0..count).map(|id| Some(Box::new(WorkerState::new(WorkerId(id), random, budget, limits, seed)))).collect(),
+        )
     }
 
     pub(super) fn get_mut(&mut self, id: WorkerId) -> &mut WorkerState {
@@ -237,7 +240,8 @@ impl Node {
             DataRequest::Write(write) => of(&write.place),
             DataRequest::Operate(operate) => of(&operate.place),
             DataRequest::OperateOnCopy(operate) => of(&operate.place),
-            DataRequest::Propose(proposal) => of(&proposal.place),
+            DataRequest::Numbered { operate, .. } => of(&operate.place),
+            DataRequest::Propose(proposal) | DataRequest::ProposeOnce(proposal) => of(&proposal.place),
             DataRequest::Watch(watch) => {
                 watch.partition.map(|index| Partition { class, index }).or_else(|| of(&watch.place))
             }

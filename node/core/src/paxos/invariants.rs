@@ -43,10 +43,10 @@ pub(super) mod tests {
 
     use super::*;
     use crate::cluster::ring::Rings;
-    use crate::quorum::ClusterView;
     use crate::paxos::poll::Poll;
     use crate::paxos::queue::KeyQueue;
     use crate::paxos::{ProposalRequest, ProposerInput, StoredResultLimits};
+    use crate::quorum::ClusterView;
 
     /// Returns the invariant that `corrupt` breaks while a read waits for two of three replicas.
     pub(in crate::paxos) fn broken(corrupt: fn(&mut Proposer<()>)) -> &'static str {

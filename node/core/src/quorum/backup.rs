@@ -7,10 +7,13 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use shoal_protocol::backup::{ChangedKeys, FeedPosition, ListChanges, PeerChanges};
 use shoal_protocol::client::ClientResponse;
+use shoal_protocol::conditional::Standing;
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
@@ -169,6 +172,15 @@ impl ChangeListing {
     fn fail(&mut self, error: RequestError) -> Step {
         self.page.take().map_or(Step::Pending, |_| Step::Respond(Err(error)))
     }
+}
+
+/// Checks that the read of a backup shows no older state than its pinned replicas have shown.
+///
+/// A state that only a minority has accepted can be decided later, without a new entry in their feeds. Read repair
+/// is spreading it, so the next attempt of the backup finds it decided or replaced.
+pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), RequestError> {
+    let accepted = |object: &Bytes| Object::context_in(object).ok().map(|context| Standing::of(&context).accepted);
+    if accepted(read) < accepted(shown) { Err(RequestError::Unavailable { replied: 0, needed: 1 }) } else { Ok(()) }
 }
 
 /// Returns a tally that needs each of the pinned replicas. Fails if one of them cannot be read.

@@ -10,8 +10,6 @@ use shoal_protocol::peer::PeerResponse;
 
 use super::ClusterView;
 use super::backup::ChangeListing;
-use super::batch::Batch;
-use super::confirming::Confirming;
 use super::proposing::Proposing;
 use super::read::Read;
 use super::scan::ScanPages;
@@ -27,13 +25,11 @@ pub(crate) enum Op {
     Scan(Box<ScanPages>),
     Watch(Box<Watch>),
     Changes(Box<ChangeListing>),
-    Batch(Batch),
     Proposing(Box<Proposing>),
-    Confirming(Box<Confirming>),
 }
 
 impl Op {
-    /// Checks a request and creates its operation. `start_batch` creates the operation of a batch.
+    /// Checks a request and creates its operation.
     pub(crate) fn new(
         around: ClusterView<'_>,
         session: Actor,
@@ -68,15 +64,9 @@ impl Op {
                     Self::Read(Box::new(read.pin(around, &pinned)?))
                 }
             }),
+            // These requests take several operations.
+            DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_) => Err(RequestError::Unsupported),
         }
-    }
-
-    /// Returns the read that this operation waits for, if it needs one, or why that read cannot start.
-    pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Result<Self, RequestError>> {
-        let Self::Write(write) = self else { return None };
-        let read =
-            Read::partial(around, write.read_of_whole_key().or_else(|| write.read_before(around))?, write.footprint());
-        Some(read.map(|read| Self::Read(Box::new(read))))
     }
 
     /// Returns the partition of a read or a write.
@@ -84,12 +74,7 @@ impl Op {
         match self {
             Self::Read(read) => Some(read.partition),
             Self::Write(write) => Some(write.partition),
-            Self::Scan(_)
-            | Self::Watch(_)
-            | Self::Changes(_)
-            | Self::Batch(_)
-            | Self::Proposing(_)
-            | Self::Confirming(_) => None,
+            Self::Scan(_) | Self::Watch(_) | Self::Changes(_) | Self::Proposing(_) => None,
         }
     }
 
@@ -98,33 +83,13 @@ impl Op {
         match self {
             Self::Watch(watch) => watch.unconfirmed_keyspace(),
             Self::Read(read) => read.unconfirmed_keyspace(),
-            Self::Write(_)
-            | Self::Scan(_)
-            | Self::Changes(_)
-            | Self::Batch(_)
-            | Self::Proposing(_)
-            | Self::Confirming(_) => None,
+            Self::Write(_) | Self::Scan(_) | Self::Changes(_) | Self::Proposing(_) => None,
         }
     }
 
     /// Returns whether this is a read of a backup.
     pub(crate) fn is_pinned(&self) -> bool {
         matches!(self, Self::Read(read) if read.is_pinned)
-    }
-
-    /// Returns the next row that the operation needs a read of, with a number for its result. If the client `is_busy`, it
-    /// gets one read at a time.
-    pub(crate) fn begin_read(&mut self, is_busy: bool, response_bytes_max: usize) -> Option<(usize, Get)> {
-        match self {
-            Self::Scan(scan) => scan.begin_read(is_busy, response_bytes_max),
-            Self::Confirming(confirming) => confirming.begin_read(is_busy),
-            Self::Read(_)
-            | Self::Write(_)
-            | Self::Watch(_)
-            | Self::Changes(_)
-            | Self::Batch(_)
-            | Self::Proposing(_) => None,
-        }
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
@@ -135,7 +100,6 @@ impl Op {
             Self::Watch(watch) => watch.start(cx),
             Self::Changes(listing) => listing.start(cx),
             Self::Proposing(proposing) => proposing.send_to_next(cx),
-            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -153,7 +117,6 @@ impl Op {
             Self::Watch(watch) => watch.on_response(cx, from, id, response),
             Self::Changes(listing) => listing.on_response(cx, from, response),
             Self::Proposing(proposing) => proposing.on_response(cx, from, response),
-            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -166,7 +129,6 @@ impl Op {
             Self::Watch(watch) => watch.lost(cx, node),
             Self::Changes(listing) => listing.lost(cx, node),
             Self::Proposing(proposing) => proposing.lost(cx, node),
-            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -183,9 +145,7 @@ impl Op {
             Self::Scan(scan) => scan.expired(cx),
             Self::Watch(watch) => watch.expired(cx),
             Self::Changes(listing) => listing.expired(cx),
-            Self::Batch(batch) => batch.expired(cx),
             Self::Proposing(proposing) => proposing.give_up(),
-            Self::Confirming(confirming) => confirming.fail(RequestError::Unavailable { replied: 0, needed: 1 }),
         }
     }
 
@@ -198,7 +158,6 @@ impl Op {
             Self::Changes(listing) => listing.woken(cx),
             Self::Scan(scan) => scan.woken(cx),
             Self::Proposing(proposing) => proposing.send_to_next(cx),
-            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -210,7 +169,7 @@ impl Op {
             Self::Scan(scan) => scan.view_changed(cx),
             Self::Watch(watch) => watch.view_changed(cx),
             Self::Changes(listing) => listing.view_changed(cx),
-            Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => {}
+            Self::Proposing(_) => {}
         }
     }
 
@@ -222,9 +181,7 @@ impl Op {
             Self::Scan(scan) => scan.is_finished(),
             Self::Watch(watch) => watch.is_finished(),
             Self::Changes(listing) => listing.is_finished(),
-            Self::Batch(batch) => batch.is_finished(),
             Self::Proposing(proposing) => proposing.is_finished(),
-            Self::Confirming(confirming) => confirming.is_finished(),
         }
     }
 
@@ -235,8 +192,6 @@ impl Op {
             Self::Read(read) => read.held_bytes(),
             Self::Watch(watch) => watch.held_bytes(),
             Self::Changes(listing) => listing.held_bytes(),
-            Self::Batch(batch) => batch.held_bytes(),
-            Self::Confirming(confirming) => confirming.held_bytes(),
             Self::Write(write) => write.held_bytes(),
             Self::Scan(_) | Self::Proposing(_) => 0,
         }
@@ -250,14 +205,9 @@ impl Op {
             Self::Scan(scan) => scan.unmerged_bytes(),
             Self::Watch(watch) => watch.unmerged_bytes(),
             Self::Changes(listing) => listing.held_bytes(),
-            Self::Write(_) | Self::Proposing(_) | Self::Batch(_) | Self::Confirming(_) => 0,
+            Self::Write(_) | Self::Proposing(_) => 0,
         };
         response.shown_bytes().max(earlier_bytes)
-    }
-
-    /// Returns the error for further reads, if this is a batch and its response is full.
-    pub(crate) fn refuses_reads(&self) -> Option<RequestError> {
-        if let Self::Batch(batch) = self { batch.refuses_reads() } else { None }
     }
 
     /// Returns whether this is a round of a shared poll, which counts as no client's watch.

@@ -24,8 +24,6 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for
         return (overloaded(), true);
     }
     match op {
-        // Never refused: there was capacity for each item, and the client must learn the results of its writes.
-        Op::Batch(_) => reservation.set(needed),
         // Never refused, because a replica may have the write. The client's next reads are refused instead.
         Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
         Op::Write(_) => {}
@@ -34,12 +32,12 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for
         Op::Proposing(proposing) if proposing.is_write() => {}
         // Otherwise one large row could keep a backup from passing it while another client holds the budget.
         Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => reservation.set(needed),
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) | Op::Confirming(_)
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_)
             if !reservation.grow_to(needed) =>
         {
             return (overloaded(), true);
         }
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) | Op::Confirming(_) => {
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) => {
             // The response can be smaller than all that replicas have shown.
             if matches!(step, Step::Respond(_)) {
                 reservation.set(needed);

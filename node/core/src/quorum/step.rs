@@ -6,7 +6,6 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
 
-use super::metrics::StepCounters;
 use super::read::hedge::Hedge;
 use super::watch::shared::SharedPolls;
 use super::write::validators::FullReplicas;
@@ -95,5 +94,27 @@ impl OpContext<'_> {
             caller: (),
         };
         self.requests.push((request, is_awaited));
+    }
+}
+
+/// Counts that operations add while they run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StepCounters {
+    /// Replicas that reads asked in addition, because the first ones were slow.
+    pub hedges: u64,
+    /// Rows that scans and queries found.
+    pub live_rows: u64,
+    /// Rows that scans skipped, because they are deleted or have expired.
+    pub deleted_rows: u64,
+    /// Rows that scans and queries skipped, because they do not match.
+    pub filtered_rows: u64,
+}
+
+impl StepCounters {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.hedges += other.hedges;
+        self.live_rows += other.live_rows;
+        self.deleted_rows += other.deleted_rows;
+        self.filtered_rows += other.filtered_rows;
     }
 }

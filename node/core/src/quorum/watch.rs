@@ -29,8 +29,7 @@ use self::cursor::{MARK_BYTES, Marks, WatchCursor, has_aged, lsns_sum};
 use self::poll::{ChangePoll, PollKind};
 use self::shared::SharedPollId;
 use self::watched::Watched;
-use super::op::Op;
-use super::{ClusterView, Coordinator, Effect, OpContext, Step, validate};
+use super::{ClusterView, OpContext, Step, validate};
 
 /// One request of a watching client, or one round of a shared poll.
 #[derive(Debug)]
@@ -46,7 +45,7 @@ pub(crate) struct Watch {
     /// How long it waits for the shared poll to read the changes that its probe has found.
     joins_until: Option<Instant>,
     /// The error with which its shared poll has ended.
-    failure: Option<Box<RequestError>>,
+    pub(crate) failure: Option<Box<RequestError>>,
     /// When it responds that nothing has changed; `None` before it has waited.
     quiet_at: Option<Instant>,
     has_responded: bool,
@@ -230,18 +229,6 @@ impl Watch {
     fn respond(&mut self, result: Result<Changes, RequestError>) -> Step {
         self.has_responded = true;
         Step::Respond(result.map(ClientResponse::Changes))
-    }
-}
-
-impl<T: Copy> Coordinator<T> {
-    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
-    pub fn keyspaces_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        let watches = self.ops.select(|_, entry| entry.op.is_watch());
-        for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.step(around, id, out, |op, cx| {
-                if let Op::Watch(watch) = op { watch.end_if_dropped(cx) } else { Step::Pending }
-            });
-        }
     }
 }
 

@@ -109,16 +109,6 @@ impl Problem {
         self.retry_after_ms.is_some()
     }
 
-    /// Whether the key has no capacity for the session of a write.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.code == RequestError::Crowded.code()
-    }
-
-    /// Whether too few replicas have responded.
-    pub(super) fn lacks_quorum(&self) -> bool {
-        self.code == RequestError::Unavailable { replied: 0, needed: 0 }.code()
-    }
-
     /// Whether the same request will be refused again.
     pub(super) fn is_final(&self) -> bool {
         self.status.is_client_error() && self.retry_after_ms.is_none()
@@ -162,7 +152,8 @@ impl From<RequestError> for Problem {
             }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
             "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
-            "superseded" | "counter_changed" | "last_admin" => StatusCode::CONFLICT,
+            "superseded" | "counter_changed" | "last_admin" | "number_too_early" => StatusCode::CONFLICT,
+            "number_reused" => StatusCode::UNPROCESSABLE_ENTITY,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "quota_exceeded" if matches!(error, RequestError::QuotaExceeded { quota: Quota::StoredBytes, .. }) => {
                 StatusCode::INSUFFICIENT_STORAGE
@@ -178,6 +169,8 @@ impl From<RequestError> for Problem {
             problem.with(json!({ "place": place }))
         } else if let RequestError::NeedsIndex { command, .. } = error {
             problem.with(json!({ "command": command }))
+        } else if let RequestError::IdempotencyKeyRefused { idempotency_key: key } = error {
+            problem.with(json!({ "idempotency_key": format!("{:x}:{}", key.slot, key.stamp.0) }))
         } else if let RequestError::Overloaded { resource, .. } = error {
             problem.with(json!({ "resource": resource.name() }))
         } else if let RequestError::QuotaExceeded { quota, scope, limit } = error {

@@ -50,6 +50,7 @@ impl Sim {
         if !self.settle_unknown() {
             return;
         }
+        self.settle_numbered();
         if !self.await_handoff() {
             return;
         }
@@ -65,6 +66,7 @@ impl Sim {
             }
         }
 
+        self.check_numbered();
         self.scan_everything(&objects);
         self.check_watches(&objects);
         self.world.check_open_calls();

@@ -153,6 +153,12 @@ fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
 }
 
 #[test]
+fn numbered_writes_have_the_same_result_as_if_each_was_sent_once() {
+    let events = ["numbered writes", "numbered repeats", "numbered writes fallen back"];
+    cover((1_202..2_000).step_by(5), [1, 4, 20], Options::default(), &events);
+}
+
+#[test]
 fn seeds_that_once_broke_a_rule_keep_all_rules() {
     play(tier::sample("seeds", 2, REGRESSIONS.iter().map(|(seed, _)| *seed)), Options::default());
 }

@@ -11,8 +11,8 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
 use crate::admission::{Audit, Backlog, CountedRequest, QUANTUM_BYTES, Reservation, SWEEP_EVERY};
-use crate::quorum::op::Op;
 use crate::coordinator::{Call, ClusterView, Coordinator, Effect, OVERLOADED, OpId, ReplySlot};
+use crate::quorum::op::Op;
 
 #[derive(Debug)]
 pub(crate) struct QueuedWork<T> {

@@ -2,8 +2,10 @@
 
 use shoal_protocol::client::{Page, Row};
 
-use super::super::confirming::{CONFIRMED_ROWS_MAX, Unconfirmed};
 use super::*;
+use crate::quorum::CONFIRMED_ROWS_MAX;
+use crate::task::Task;
+use crate::task::confirming::Confirming;
 
 impl Scene {
     /// Lets the coordinator confirm a full page.
@@ -17,15 +19,10 @@ impl Scene {
         };
         let rows = (0..CONFIRMED_ROWS_MAX).map(row).collect();
         let page = Page { rows, complete: true, horizon: Day::NONE, ..Page::default() };
-        let Call { account, deadline, .. } = self.call(());
-        let found = Unconfirmed {
-            keyspace: place().keyspace,
-            is_pinned: false,
-            deadline,
-            response: ClientResponse::Page(page),
-        };
-        let reply = ReplySlot { origin: Origin::Outside(9), caller: 9, reservation: account.reservation() };
-        self.run(|coordinator, around, out| coordinator.confirm(around, reply, found, out));
+        let confirming = Confirming::new(place().keyspace, false, ClientResponse::Page(page));
+        let call = self.call(Task::Confirming(Box::new(confirming)));
+        let reply = ReplySlot::outside(9, &call.account);
+        self.run(|coordinator, around, out| coordinator.start_task(around, reply, call, out));
     }
 }
 

@@ -39,7 +39,7 @@ impl Cluster {
 
     fn with_budget(bytes: usize) -> Self {
         let scene = Scene {
-            coordinator: Coordinator::new(0, Budget::new(bytes)),
+            coordinator: Coordinator::new(0, Budget::new(bytes), Limits::default()),
             deadline: Duration::from_secs(60),
             ..Scene::new()
         };

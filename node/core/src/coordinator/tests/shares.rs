@@ -10,7 +10,7 @@ use crate::admission::watches::WATCH_BYTES;
 impl Scene {
     /// Creates a coordinator with this much memory for clients.
     fn with_budget(bytes: usize) -> Self {
-        Self { coordinator: Coordinator::new(0, Budget::new(bytes)), ..Self::new() }
+        Self { coordinator: Coordinator::new(0, Budget::new(bytes), Limits::default()), ..Self::new() }
     }
 
     fn request_as(&mut self, tenant: &'static str, request: impl Into<DataRequest>) {
@@ -99,7 +99,7 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
     scene.start(get(None));
     scene.start_batch(vec![get(None), write(None)]);
     scene.start(write(None));
-    assert!(scene.held() > 0 && scene.coordinator.in_flight() == 6);
+    assert!(scene.held() > 0 && scene.coordinator.in_flight() == 5);
     let now = scene.now.instant;
     scene.coordinator.forget(now, |caller| caller == 9);
     assert_eq!(scene.coordinator.in_flight(), 2);

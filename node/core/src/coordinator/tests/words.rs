@@ -7,7 +7,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Apply { cause, .. } => format!("apply ({cause:?})"),
         ReplicaRequest::Get { bytes_max: Some(bytes), .. }
         | ReplicaRequest::Watch(WatchRequest::Show { bytes_max: Some(bytes), .. })
-            if *bytes > flow_control::MEDIUM_BYTES =>
+            if *bytes > crate::admission::MEDIUM_BYTES =>
         {
             format!("an object of up to {bytes} bytes")
         }

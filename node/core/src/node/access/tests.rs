@@ -99,7 +99,13 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
             let footprint = shoal_protocol::object::Footprint::of(&Operation::MapRemove { field: "f".into() })?;
             DataRequest::GetPart(Box::new(Get { place, r: None, min_ctx: None }), footprint)
         }
-        DataRequest::GetPart(..) => return None,
+        DataRequest::GetPart(..) => {
+            let operate =
+                Operate { place, operation: Operation::CounterAdd { by: 1 }, context: None, w: None, quorum: None };
+            DataRequest::Numbered { operate: Box::new(operate), number: 1 }
+        }
+        DataRequest::Numbered { .. } => DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false }),
+        DataRequest::ProposeOnce(_) => return None,
     })
 }
 

@@ -11,7 +11,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 
 use super::selection::Position;
-use crate::quorum::confirming::{CONFIRMED_ROWS_MAX, check_not_older};
+use crate::quorum::CONFIRMED_ROWS_MAX;
+use crate::quorum::backup::check_not_older;
 
 /// The reads of one page.
 #[derive(Debug, Default)]

@@ -17,8 +17,7 @@ use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYT
 use shoal_storage::rules::Rule;
 
 use super::keys::KeyFilter;
-use crate::quorum::confirming::CONFIRMED_ROWS_MAX;
-use crate::quorum::{ClusterView, Tally, backup, validate};
+use crate::quorum::{CONFIRMED_ROWS_MAX, ClusterView, Tally, backup, validate};
 
 /// The rows that a client asks for.
 #[derive(Debug)]

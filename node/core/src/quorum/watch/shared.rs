@@ -23,12 +23,11 @@ use super::recent::RecentChanges;
 use super::watched::Watched;
 use super::{TRANSIT, Watch};
 use crate::admission::{Account, Audit, Budget, CountedPoll, Reservation};
-use crate::quorum::op::Op;
-use crate::quorum::{ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, validate};
+use crate::quorum::{ClusterView, OpId, validate};
 
 /// Identifies a shared poll, also among those of other nodes and of earlier processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SharedPollId(pub(super) u64);
+pub(crate) struct SharedPollId(pub(super) u64);
 
 /// The shared polls of one event loop.
 #[derive(Debug)]
@@ -50,7 +49,9 @@ struct SharedPoll {
     watched: Watched,
     recent: RecentChanges,
     waiting: BTreeSet<OpId>,
-    round: Option<OpId>,
+    /// What runs its rounds; `None` before the first one.
+    runner: Option<OpId>,
+    has_round: bool,
     /// How long the next round waits for a change.
     wait: Duration,
     /// The first and the last of the tenants that have joined, in the order of `rank`.
@@ -104,7 +105,8 @@ impl SharedPolls {
             watched: watched.clone(),
             recent: RecentChanges::new(now, watched.partition, present()),
             waiting: BTreeSet::new(),
-            round: None,
+            runner: None,
+            has_round: false,
             wait: ROUND_WAIT,
             tenants,
             reservation: self.budget.account(payer(tenants)).reservation(),
@@ -184,7 +186,7 @@ impl SharedPolls {
             poll.recent.check_invariants()?;
             ensure_count("bytes of a shared poll", poll.reservation.bytes(), poll.bytes())?;
             ensure("a waiting watch is running", poll.waiting.iter().all(&is_running))?;
-            let is_at_work = poll.round.is_some() && !poll.waiting.is_empty();
+            let is_at_work = poll.has_round && !poll.waiting.is_empty();
             ensure("a shared poll is at work or has a timer", is_at_work || poll.timer.is_some())?;
         }
         ensure("a place names a shared poll", self.by_place.values().all(|id| self.polls.contains_key(id)))
@@ -218,99 +220,83 @@ impl SharedPoll {
     }
 }
 
-impl<T: Copy> Coordinator<T> {
-    /// Tends some of the shared polls whose timers are due.
-    pub(crate) fn tend_shared_polls(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        for _ in 0..TENDED_COUNT_MAX {
-            let SharedPolls { timers, polls, .. } = &mut self.shared_polls;
-            let Some(&(_, id)) = timers.first().filter(|(at, _)| *at <= around.now.instant) else { return };
-            timers.pop_first();
-            polls.entry(id).and_modify(|poll| poll.timer = None);
-            self.tend(around, id, out);
-        }
+/// `Err`: the poll must end. Its watches get the error, or else probe again.
+type PollOutcome<T> = Result<T, Option<RequestError>>;
+
+impl SharedPolls {
+    /// Returns a poll whose timer is due, and its runner.
+    pub(crate) fn pop_timer(&mut self, now: Instant) -> Option<(SharedPollId, Option<OpId>)> {
+        let (_, id) = self.next_deadline().filter(|at| *at <= now).and_then(|_| self.timers.pop_first())?;
+        let poll = self.polls.get_mut(&id)?;
+        poll.timer = None;
+        Some((id, poll.runner))
     }
 
-    /// Takes the result of a round.
+    /// Returns the account that pays for a poll. It changes when subjects join.
+    pub(crate) fn account_of(&self, id: SharedPollId) -> Option<Account> {
+        Some(self.polls.get(&id)?.reservation.account().clone())
+    }
+
+    /// Takes the result of a round. Returns the watches that have waited for it, and the bytes of its rows.
     pub(crate) fn end_round(
         &mut self,
-        around: ClusterView<'_>,
+        now: Instant,
         id: SharedPollId,
         result: Result<ClientResponse, RequestError>,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let (Some(poll), now) = (self.shared_polls.polls.get_mut(&id), around.now.instant) else { return };
+    ) -> PollOutcome<(BTreeSet<OpId>, usize)> {
+        let Some(poll) = self.polls.get_mut(&id) else { return Err(None) };
         let Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })) = result else {
-            return self.end_shared_poll(around, id, result.err(), out);
+            return Err(result.err());
         };
-        let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else {
-            return self.end_shared_poll(around, id, None, out);
-        };
+        let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else { return Err(None) };
 
         let is_idle = rows.is_empty() && !has_aged(lsns_sum(poll.recent.marks()), &marks);
-        (poll.round, poll.wait) = (None, if is_idle { (4 * poll.wait).min(ROUND_WAIT_MAX) } else { ROUND_WAIT });
+        (poll.has_round, poll.wait) = (false, if is_idle { (4 * poll.wait).min(ROUND_WAIT_MAX) } else { ROUND_WAIT });
         let bytes = rows.iter().map(|row| size_of_val(row) + row.object.len()).sum();
         poll.recent.push(now, marks, rows, horizon);
-        let waiting = std::mem::take(&mut poll.waiting);
-        if !waiting.is_empty() {
+        if !poll.waiting.is_empty() {
             poll.used_at = now;
         }
-        self.tend(around, id, out);
-        for op in waiting {
-            self.wake_fairly(around, op, bytes, out);
-        }
+        Ok((std::mem::take(&mut poll.waiting), bytes))
     }
 
-    /// Ends a poll that is not needed any more. Otherwise trims its memory, and starts a round if none is running.
-    fn tend(&mut self, around: ClusterView<'_>, id: SharedPollId, out: &mut Vec<Effect<T>>) {
-        let (shared, now) = (&mut self.shared_polls, around.now.instant);
-        let Some(poll) = shared.polls.get_mut(&id) else { return };
-        self.quantum.spend(poll.reservation.account().tenant(), 0);
-        let ends_at = poll.waiting.is_empty().then_some(poll.used_at + KEPT_FOR);
-        let gone = validate::keyspace(around, poll.watched.place.keyspace).err();
-        let is_replaced = shared.by_place.get(&key_of(&poll.watched, poll.tenants[0])) != Some(&id);
-        if is_replaced || gone.is_some() || ends_at.is_some_and(|at| at <= now) {
-            return self.end_shared_poll(around, id, gone, out);
-        }
-        if let Some(at) = poll.trim(now, &shared.budget).into_iter().chain(ends_at).min() {
-            shared.tend_at(at, id);
-        }
-
-        let Some(poll) = shared.polls.get(&id).filter(|poll| poll.round.is_none()) else { return };
-        let round = Watch::polling(poll.watched.clone(), PollKind::Round, poll.recent.marks().clone());
-        let (reservation, deadline) = (poll.reservation.account().reservation(), now + poll.wait + READ_WITHIN);
-        let reply = ReplySlot { origin: Origin::SharedPoll(id), caller: self.no_caller, reservation };
-        let op = self.insert(around, reply, deadline, Op::Watch(Box::new(round)));
-        self.shared_polls.polls.entry(id).and_modify(|poll| poll.round = Some(op));
-        self.step(around, op, out, Op::start);
-    }
-
-    /// Ends a poll. Its watches get the error, or else probe again.
-    fn end_shared_poll(
+    /// Trims the memory of a poll that is still needed. Returns its next round with a deadline, if none is running.
+    pub(crate) fn tend(
         &mut self,
         around: ClusterView<'_>,
         id: SharedPollId,
-        error: Option<RequestError>,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let shared = &mut self.shared_polls;
-        let Some(poll) = shared.polls.remove(&id) else { return };
-        let key = key_of(&poll.watched, poll.tenants[0]);
-        if shared.by_place.get(&key) == Some(&id) {
-            shared.by_place.remove(&key);
-        }
-        if let Some(at) = poll.timer {
-            shared.timers.remove(&(at, id));
-        }
-        if let Some(round) = poll.round {
-            self.remove(around.now.instant, round);
+        runner: OpId,
+    ) -> PollOutcome<Option<(Watch, Instant)>> {
+        let (Some(poll), now) = (self.polls.get_mut(&id), around.now.instant) else { return Err(None) };
+        let ends_at = poll.waiting.is_empty().then_some(poll.used_at + KEPT_FOR);
+        let gone = validate::keyspace(around, poll.watched.place.keyspace).err();
+        let is_replaced = self.by_place.get(&key_of(&poll.watched, poll.tenants[0])) != Some(&id);
+        if is_replaced || gone.is_some() || ends_at.is_some_and(|at| at <= now) {
+            return Err(gone);
         }
 
-        for op in poll.waiting {
-            if let Some(Op::Watch(watch)) = self.ops.get_mut(&op).map(|entry| &mut entry.op) {
-                watch.failure = error.clone().map(Box::new);
-            }
-            self.wake_fairly(around, op, 0, out);
+        poll.runner = Some(runner);
+        let round = (!std::mem::replace(&mut poll.has_round, true)).then(|| {
+            let round = Watch::polling(poll.watched.clone(), PollKind::Round, poll.recent.marks().clone());
+            (round, now + poll.wait + READ_WITHIN)
+        });
+        if let Some(at) = poll.trim(now, &self.budget).into_iter().chain(ends_at).min() {
+            self.tend_at(at, id);
         }
+        Ok(round)
+    }
+
+    /// Ends a poll, and returns the watches that wait for it.
+    pub(crate) fn remove(&mut self, id: SharedPollId) -> BTreeSet<OpId> {
+        let Some(poll) = self.polls.remove(&id) else { return BTreeSet::new() };
+        let key = key_of(&poll.watched, poll.tenants[0]);
+        if self.by_place.get(&key) == Some(&id) {
+            self.by_place.remove(&key);
+        }
+        if let Some(at) = poll.timer {
+            self.timers.remove(&(at, id));
+        }
+        poll.waiting
     }
 }
 
@@ -342,5 +328,3 @@ const ROUND_WAIT_MAX: Duration = Duration::from_secs(240);
 pub(crate) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// A poll keeps its rounds only while this many times their memory is free, beside that of a response.
 const HEADROOM_FACTOR: usize = 16;
-/// Polls that one tick tends. Guess: less than a millisecond.
-const TENDED_COUNT_MAX: usize = 64;

@@ -19,7 +19,7 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_storage::rules::Rule;
 
-use super::{Write, WriteStage, validate};
+use super::{Write, validate};
 use crate::quorum::write::payload::Payload;
 use crate::quorum::{ClusterView, OpContext, Step};
 
@@ -98,28 +98,27 @@ impl Write {
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
 
+    pub(crate) fn is_weak_or_sloppy(&self) -> bool {
+        self.weak || self.mode == QuorumMode::Sloppy
+    }
+
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
     pub(crate) fn footprint(&self) -> Option<Footprint> {
         if let Payload::Unbound { operation, .. } = &self.payload { Footprint::of(operation) } else { None }
     }
 
-    /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
+    /// Takes the result of its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
     /// But a removal whose client has no capacity for the object has none for its context either. And a removal or patch that
     /// needs the read goes on only if its client has chosen a weak or a sloppy quorum.
-    pub(crate) fn start_after(&mut self, cx: &mut OpContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
-        let checked = self.check_whole_key(cx.around, &read);
-        let Err(error) = checked.and_then(|()| self.take_read(cx.around, read)) else { return self.start(cx) };
-        self.stage = WriteStage::Settled;
-        Step::Respond(Err(error))
-    }
-
-    /// Bases the write on its `read_before`. Returns an error if the write must not start.
-    fn take_read(
+    /// Returns an error if the write must not start.
+    pub(crate) fn base_on(
         &mut self,
         around: ClusterView<'_>,
         read: Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
+        self.check_whole_key(around, &read)?;
         let (conflict, wall) = (self.conflict(around), around.now.wall);
+        let is_weak_or_sloppy = self.is_weak_or_sloppy();
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
@@ -131,7 +130,7 @@ impl Write {
             Err(error @ RequestError::Overloaded { .. }) if needs_context && operation.removes_seen(conflict) => {
                 return Err(error);
             }
-            Err(error) if needs_read && !self.weak && self.mode == QuorumMode::Strict => return Err(error),
+            Err(error) if needs_read && !is_weak_or_sloppy => return Err(error),
             Ok(_) | Err(_) => return Ok(()),
         };
 

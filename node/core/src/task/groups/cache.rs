@@ -13,7 +13,7 @@ use shoal_protocol::time::Now;
 use shoal_storage::invariants::{Violation, ensure_count};
 use shoal_storage::rules::Rule;
 
-use crate::coordinator::ClusterView;
+use crate::quorum::ClusterView;
 
 #[derive(Debug, Default)]
 pub(super) struct GroupCache {

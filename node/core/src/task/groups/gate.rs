@@ -17,37 +17,31 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use shoal_storage::rules::Rule;
 
-use super::RowResult;
 use super::cache::{CachedGroup, GroupCache, Validity};
-use crate::admission::{Account, Audit, CountedRequest, Reservation};
-use crate::coordinator::{Call, ClusterView, OpId, Origin};
+use crate::admission::{Account, Audit, CountedRequest};
+use crate::quorum::ClusterView;
 
-#[derive(Debug)]
-pub(crate) struct GroupGate<T> {
+#[derive(Debug, Default)]
+pub(crate) struct GroupGate {
     cache: GroupCache,
-    /// The requests by their numbers, from their arrival to their response.
-    pub(super) requests: BTreeMap<u64, GatedRequest<T>>,
+    /// The requests by their numbers, from their arrival to their response. The number of a request or a read is the id of its task.
+    pub(super) requests: BTreeMap<u64, GatedRequest>,
     queues: BTreeMap<GroupId, GroupQueue>,
     timers: BTreeSet<(Instant, GateTimer)>,
-    /// Numbers requests and reads in one sequence.
-    last_number: u64,
     waiting_count: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct GatedRequest<T> {
-    pub(super) origin: Origin<T>,
-    pub(super) caller: T,
+pub(super) struct GatedRequest {
     pub(super) account: Account,
     pub(super) deadline: Instant,
     pub(super) need: GroupNeed,
-    pub(super) stage: GateStage,
     pub(super) timer: Option<Instant>,
 }
 
 /// What a caller wants to do in a group.
 #[derive(Debug)]
-pub(super) struct GroupNeed {
+pub(crate) struct GroupNeed {
     pub(super) rights: Rights,
     pub(super) kind: String,
     pub(super) group: GroupId,
@@ -57,16 +51,8 @@ pub(super) struct GroupNeed {
     pub(super) key: Option<Vec<u8>>,
 }
 
-#[derive(Debug)]
-pub(super) enum GateStage {
-    Arrived(Box<Call>, Reservation),
-    Running,
-    Watching(OpId),
-    Leaving(Box<RowResult>, Reservation),
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum GateTimer {
+pub(crate) enum GateTimer {
     /// Begin a read. It serves all requests of the loop iteration that has asked for it.
     Read(GroupId),
     /// Check an idle watch, or end a wait at the request's deadline.
@@ -92,12 +78,12 @@ struct GroupRead {
 }
 
 /// The client that a read is charged to.
-pub(super) struct ReadPayer {
-    pub(super) account: Account,
-    pub(super) is_member: bool,
+pub(crate) struct ReadPayer {
+    pub(crate) account: Account,
+    pub(crate) is_member: bool,
 }
 
-pub(super) type GateVerdict = Result<Validity, RequestError>;
+pub(crate) type GateVerdict = Result<Validity, RequestError>;
 
 impl GroupNeed {
     pub(super) fn action(&self) -> Action<'_> {
@@ -114,12 +100,7 @@ impl GroupNeed {
     }
 }
 
-impl<T: Copy> GroupGate<T> {
-    pub(super) fn new() -> Self {
-        let (cache, requests, queues, timers) = Default::default();
-        Self { cache, requests, queues, timers, last_number: 0, waiting_count: 0 }
-    }
-
+impl GroupGate {
     /// Returns the number of requests that wait for a row.
     pub(crate) const fn waiting_count(&self) -> usize {
         self.waiting_count
@@ -129,40 +110,22 @@ impl<T: Copy> GroupGate<T> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns where a response goes after the gate.
-    pub(crate) fn origin_behind(&self, origin: Origin<T>) -> Origin<T> {
-        let Origin::Gate(number) = origin else { return origin };
-        self.requests.get(&number).map_or(origin, |request| request.origin)
-    }
-
     /// Returns the right with which a request has passed.
     pub(crate) fn right_of(&self, number: u64) -> Option<Right> {
         self.requests.get(&number).map(|request| request.need.right)
     }
 
     /// Notes that a request has become a watch.
-    pub(crate) fn watch(&mut self, now: Instant, number: u64, op: OpId) {
-        let Some(request) = self.requests.get_mut(&number) else { return };
-        request.stage = GateStage::Watching(op);
+    pub(crate) fn watch(&mut self, now: Instant, number: u64) {
+        let Some(request) = self.requests.get(&number) else { return };
         let lifetime = request.need.rights.policy().map(Policy::revoke_within);
         let first_check = lifetime.map(|lifetime| now + lifetime / CHECKS_COUNT);
         self.set_timer(number, first_check.filter(|_| !Rule::IdleWatchesAreChecked.is_broken()));
     }
 
-    pub(super) fn insert(&mut self, request: GatedRequest<T>) -> u64 {
-        self.last_number += 1;
-        self.requests.insert(self.last_number, request);
-        self.last_number
-    }
-
-    pub(super) fn remove(&mut self, number: u64) -> Option<GatedRequest<T>> {
+    pub(crate) fn remove(&mut self, number: u64) {
         self.end_wait(number);
-        self.requests.remove(&number)
-    }
-
-    pub(super) fn forget(&mut self, is_gone: impl Fn(T) -> bool) {
-        let gone = self.requests.iter().filter(|(_, request)| is_gone(request.caller)).map(|(number, _)| *number);
-        gone.collect::<Vec<_>>().into_iter().for_each(|number| _ = self.remove(number));
+        self.requests.remove(&number);
     }
 
     /// Decides a request, or lets it wait for a read. Renews a row that has passed half of its lifetime.
@@ -205,20 +168,19 @@ impl<T: Copy> GroupGate<T> {
         self.set_timer(number, Some(around.now.instant + after));
     }
 
-    pub(super) fn pop_timer(&mut self, now: Instant) -> Option<GateTimer> {
+    pub(crate) fn pop_timer(&mut self, now: Instant) -> Option<GateTimer> {
         self.next_deadline().filter(|at| *at <= now).and_then(|_| self.timers.pop_first()).map(|(_, timer)| timer)
     }
 
     /// Notes the start of a read, and chooses its payer. Returns `None` if no caller needs the row any more.
-    pub(super) fn begin_read(&mut self, around: ClusterView<'_>, id: GroupId) -> Option<ReadPayer> {
+    pub(crate) fn begin_read(&mut self, around: ClusterView<'_>, id: GroupId, number: u64) -> Option<ReadPayer> {
         let mut queue = self.queues.remove(&id)?;
         let first = queue.waiting.keys().min_by_key(|(tenant, number)| (queue.failed == Some(*tenant), *number));
         let member = queue.member.take().filter(|member| first.is_none() || queue.failed != Some(member.tenant()));
         let is_member = member.is_some();
         let account = member.or_else(|| Some(self.requests.get(&first?.1)?.account.clone()))?;
 
-        self.last_number += 1;
-        queue.read = Some(GroupRead { number: self.last_number, began: around.own_time(), payer: account.tenant() });
+        queue.read = Some(GroupRead { number, began: around.own_time(), payer: account.tenant() });
         self.queues.insert(id, queue);
         Some(ReadPayer { account, is_member })
     }
@@ -297,11 +259,11 @@ impl<T: Copy> GroupGate<T> {
         self.timers.extend(at.map(|at| (at, GateTimer::Request(number))));
     }
 
-    fn waiting(&self) -> impl Iterator<Item = &GatedRequest<T>> {
+    fn waiting(&self) -> impl Iterator<Item = &GatedRequest> {
         self.queues.values().flat_map(|queue| queue.waiting.keys()).filter_map(|(_, number)| self.requests.get(number))
     }
 
-    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         ensure_count("requests that wait for groups", self.waiting_count, self.waiting().count())?;
         ensure("a wait for a group has a deadline", self.waiting().all(|request| request.timer.is_some()))?;
 
@@ -311,12 +273,9 @@ impl<T: Copy> GroupGate<T> {
         self.cache.check_invariants()
     }
 
-    pub(super) fn audit(&self, audit: &mut Audit) {
-        self.waiting().for_each(|request| audit.add_request(&request.account));
-        for request in self.requests.values() {
-            if let GateStage::Arrived(_, reservation) | GateStage::Leaving(_, reservation) = &request.stage {
-                audit.add_reservation(reservation);
-            }
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for request in self.waiting() {
+            audit.add_request(&request.account);
         }
     }
 }

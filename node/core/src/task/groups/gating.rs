@@ -1,169 +1,148 @@
-//! Connects the gate with the coordinator: starts the requests that it allows, and the reads that it needs.
+//! The tasks of the gate: a request whose rights depend on a group, and the read of a group's row.
 //!
 //! Shape: each item of a batch passes the gate by itself, so an unavailable group fails only its own items.
-//! Invariant: an operation with `Origin::Gate` was allowed by its group, and its response returns to the gate.
+//! Invariant: a `Gated` task starts its request only after the group has allowed it.
 
 use shoal_protocol::access::{Action, Right, Verdict};
+use shoal_protocol::client::DataRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{AccessRow, Group};
 use shoal_protocol::policy::GroupId;
 use shoal_storage::rules::Rule;
 
-use super::gate::{GateStage, GateTimer, GateVerdict, GatedRequest, GroupNeed, ReadPayer};
-use super::{NO_ROW, ROW_WITHIN, RowResult, row_call, value_in};
-use crate::admission::Reservation;
-use crate::coordinator::op::Op;
-use crate::coordinator::{
-    Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, RunningOp, validate,
-};
+use super::gate::{GateVerdict, GatedRequest, GroupNeed};
+use super::{NO_ROW, ROW_WITHIN, row_read, value_in};
+use crate::quorum::op::Op;
+use crate::quorum::size::result_bytes;
+use crate::quorum::{ClusterView, OP_BYTES, OVERLOADED, OpId, validate};
+use crate::task::{Call, RequestResult, TaskContext, TaskStep};
 
-impl<T: Copy> Coordinator<T> {
-    /// Admits the request of a user or an anonymous caller: through the gate, if a group decides about it.
-    pub(in crate::coordinator) fn admit_by_policy(
-        &mut self,
-        around: ClusterView<'_>,
-        reply: ReplySlot<T>,
-        call: Call,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let Some(need) = need_of(around, &call) else { return self.start_or_queue(around, reply, call, out) };
-        let (account, deadline) = (call.account.clone(), call.deadline);
-        self.quantum.spend(account.tenant(), call.request.written_bytes());
-        let Some(reservation) = account.reserve(OP_BYTES) else {
-            return self.deliver(around, reply, Err(OVERLOADED), out);
+/// A request whose rights depend on a group.
+#[derive(Debug)]
+pub(crate) struct Gated {
+    /// `None` once the gate has it.
+    need: Option<GroupNeed>,
+    stage: GateStage,
+}
+
+#[derive(Debug)]
+enum GateStage {
+    Arrived(Box<DataRequest>),
+    Running,
+    Watching,
+    Leaving(Box<RequestResult>),
+}
+
+/// The read of a group's row, for all requests that wait for it.
+#[derive(Debug)]
+pub(crate) struct GroupFetch {
+    pub(crate) group: GroupId,
+    /// Whether a member pays for the read.
+    pub(crate) is_member: bool,
+}
+
+impl Gated {
+    pub(crate) fn new(need: GroupNeed, request: DataRequest) -> Self {
+        Self { need: Some(need), stage: GateStage::Arrived(Box::new(request)) }
+    }
+
+    pub(crate) fn start(&mut self, cx: &mut TaskContext<'_>) {
+        let Some(need) = self.need.take().filter(|_| cx.reservation.grow_to(OP_BYTES)) else {
+            return cx.respond(Err(OVERLOADED));
         };
-
-        let (ReplySlot { origin, caller, .. }, stage) = (reply, GateStage::Arrived(Box::new(call), reservation));
-        let number =
-            self.groups.gate.insert(GatedRequest { origin, caller, account, deadline, need, stage, timer: None });
-        self.check_gated(around, number, out);
+        let (account, deadline) = (cx.client.account.clone(), cx.client.deadline);
+        cx.gate.requests.insert(cx.id.0, GatedRequest { account, deadline, need, timer: None });
+        self.check(cx);
     }
 
-    /// Sends the response to a request that has passed the gate. One with rows is checked again.
-    pub(in crate::coordinator) fn leave_gate(
-        &mut self,
-        around: ClusterView<'_>,
-        reply: ReplySlot<T>,
-        result: RowResult,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let Origin::Gate(number) = reply.origin else { return };
-        let Some(request) = self.groups.gate.requests.get_mut(&number) else { return };
-        if request.need.right == Right::Read && !Rule::ResponsesAreCheckedAgain.is_broken() {
-            request.stage = GateStage::Leaving(Box::new(result), reply.reservation);
-            self.check_gated(around, number, out);
-        } else if let Some(reply) = self.end_gated(number, reply.reservation) {
-            self.deliver(around, reply, result, out);
+    /// Passes the response on. One with rows is checked again.
+    pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) {
+        if cx.gate.right_of(cx.id.0) == Some(Right::Read) && !Rule::ResponsesAreCheckedAgain.is_broken() {
+            self.stage = GateStage::Leaving(Box::new(result));
+            self.check(cx);
+        } else {
+            cx.respond(result);
         }
     }
 
-    /// Begins the reads that are due, checks idle watches, and ends waits at their deadlines.
-    pub(in crate::coordinator) fn tend_gate(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        let now = around.now.instant;
-        let is_late = |request: &GatedRequest<T>| request.deadline <= now;
-        for _ in 0..TIMERS_PER_TICK {
-            match self.groups.gate.pop_timer(now) {
-                None => return,
-                Some(GateTimer::Read(id)) => self.read_group(around, id, out),
-                Some(GateTimer::Request(number)) if self.groups.gate.requests.get(&number).is_some_and(is_late) => {
-                    self.follow_verdict(around, number, Err(NO_ROW), out);
-                }
-                Some(GateTimer::Request(number)) => self.check_gated(around, number, out),
-            }
-        }
+    /// Checks an idle watch, or ends a wait at the deadline.
+    pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
+        if cx.client.deadline <= cx.around.now.instant { self.follow(cx, Err(NO_ROW)) } else { self.check(cx) }
     }
 
-    /// Takes the response to the read of a group.
-    pub(in crate::coordinator) fn end_group_read(
-        &mut self,
-        around: ClusterView<'_>,
-        id: GroupId,
-        result: RowResult,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let group = value_in(result).map(|value| Group::decode(&value?).filter(|group| !group.is_deleted));
-        for (number, verdict) in self.groups.gate.end_read(around, id, group) {
-            self.follow_verdict(around, number, verdict, out);
-        }
-    }
-
-    fn read_group(&mut self, around: ClusterView<'_>, id: GroupId, out: &mut Vec<Effect<T>>) {
-        let Some(ReadPayer { account, is_member }) = self.groups.gate.begin_read(around, id) else { return };
-        let reply =
-            ReplySlot { origin: Origin::GroupRead(id), caller: self.no_caller, reservation: account.reservation() };
-        match row_call(around, &account, Group::key(id), None, around.now.instant + ROW_WITHIN) {
-            // Renewals are rare, and all members depend on them.
-            Ok(call) if is_member => self.start_one(around, reply, call, out),
-            Ok(call) => self.start_or_queue(around, reply, call, out),
-            Err(error) => self.deliver(around, reply, Err(error), out),
-        }
-    }
-
-    fn check_gated(&mut self, around: ClusterView<'_>, number: u64, out: &mut Vec<Effect<T>>) {
-        if let Some(verdict) = self.groups.gate.check(around, number) {
-            self.follow_verdict(around, number, verdict, out);
-        }
-    }
-
-    fn follow_verdict(&mut self, around: ClusterView<'_>, number: u64, verdict: GateVerdict, out: &mut Vec<Effect<T>>) {
-        let Some(request) = self.groups.gate.requests.get_mut(&number) else { return };
-        let (result, reservation) = match (std::mem::replace(&mut request.stage, GateStage::Running), verdict) {
-            (GateStage::Running, _) => return,
-            (GateStage::Arrived(call, mut reservation), Ok(_)) => {
-                reservation.set(0);
-                let reply = ReplySlot { origin: Origin::Gate(number), caller: request.caller, reservation };
-                return self.start_or_queue(around, reply, *call, out);
-            }
+    pub(crate) fn follow(&mut self, cx: &mut TaskContext<'_>, verdict: GateVerdict) {
+        let Some(GatedRequest { need, .. }) = cx.gate.requests.get_mut(&cx.id.0) else { return };
+        match (std::mem::replace(&mut self.stage, GateStage::Running), verdict) {
+            (GateStage::Running, _) => {}
+            (GateStage::Arrived(request), Ok(_)) => self.pass(cx, *request),
             // The lesser right comes second, so that an outdated row never limits a writer to whole keys.
-            (GateStage::Arrived(call, mut reservation), Err(RequestError::Forbidden { .. }))
-                if call.rights.as_delete(&call.request, request.need.action()).is_some() =>
+            (GateStage::Arrived(request), Err(RequestError::Forbidden { .. }))
+                if need.rights.as_delete(&request, need.action()).is_some() =>
             {
-                request.need.right = Right::Delete;
-                if call.rights.permit(request.need.action()).is_err() {
-                    request.stage = GateStage::Arrived(call, reservation);
-                    return self.check_gated(around, number, out);
+                need.right = Right::Delete;
+                if need.rights.permit(need.action()).is_ok() {
+                    return self.pass(cx, *request);
                 }
-                reservation.set(0);
-                let reply = ReplySlot { origin: Origin::Gate(number), caller: request.caller, reservation };
-                return self.start_or_queue(around, reply, *call, out);
+                self.stage = GateStage::Arrived(request);
+                self.check(cx);
             }
-            (GateStage::Watching(op), Ok(validity)) => {
-                request.stage = GateStage::Watching(op);
-                return self.groups.gate.check_later(around, number, validity);
+            (GateStage::Watching, Ok(validity)) => {
+                self.stage = GateStage::Watching;
+                cx.gate.check_later(cx.around, cx.id.0, validity);
             }
-            (GateStage::Leaving(result, reservation), Ok(validity)) => {
-                if let Origin::Batch { op, index } = request.origin
-                    && let Some(RunningOp { op: Op::Batch(batch), .. }) = self.ops.get_mut(&op)
-                {
-                    batch.limit_result(index, validity);
-                }
-                (*result, reservation)
+            (GateStage::Leaving(result), Ok(validity)) => {
+                cx.steps.push_back(TaskStep::Respond(*result, Some(validity)))
             }
-            (GateStage::Watching(op), Err(error)) => {
-                let reservation = request.account.reservation();
-                self.remove(around.now.instant, op);
-                (Err(error), reservation)
+            (GateStage::Arrived(_) | GateStage::Watching | GateStage::Leaving(_), Err(error)) => {
+                cx.reservation.set(0);
+                cx.respond(Err(error));
             }
-            (GateStage::Arrived(..) | GateStage::Leaving(..), Err(error)) => {
-                (Err(error), request.account.reservation())
-            }
-        };
-        if let Some(reply) = self.end_gated(number, reservation) {
-            self.deliver(around, reply, result, out);
         }
     }
 
-    fn end_gated(&mut self, number: u64, reservation: Reservation) -> Option<ReplySlot<T>> {
-        self.groups.gate.remove(number).map(|GatedRequest { origin, caller, .. }| ReplySlot {
-            origin,
-            caller,
-            reservation,
-        })
+    fn check(&mut self, cx: &mut TaskContext<'_>) {
+        if let Some(verdict) = cx.gate.check(cx.around, cx.id.0) {
+            self.follow(cx, verdict);
+        }
+    }
+
+    fn pass(&mut self, cx: &mut TaskContext<'_>, request: DataRequest) {
+        if matches!(request, DataRequest::Watch(_)) {
+            self.stage = GateStage::Watching;
+            cx.gate.watch(cx.around.now.instant, cx.id.0);
+        }
+        cx.reservation.set(0);
+        cx.request(0, request);
+    }
+}
+
+impl GroupFetch {
+    pub(crate) fn start(&self, cx: &mut TaskContext<'_>) {
+        cx.client.deadline = cx.around.now.instant + ROW_WITHIN;
+        match row_read(cx.around, Group::key(self.group)).map(DataRequest::Propose) {
+            // Renewals skip admission, because they are rare and all members depend on them.
+            Ok(read) if self.is_member => {
+                let op = Op::new(cx.around, cx.client.session, &cx.client.rights, read);
+                cx.run(op, cx.client.deadline);
+            }
+            Ok(read) => cx.request(0, read),
+            Err(error) => self.on_result(cx, Err(error)),
+        }
+    }
+
+    pub(crate) fn on_result(&self, cx: &mut TaskContext<'_>, result: RequestResult) {
+        cx.spend(result_bytes(&result));
+        cx.reservation.set(0);
+        let group = value_in(result).map(|value| Group::decode(&value?).filter(|group| !group.is_deleted));
+        for (number, verdict) in cx.gate.end_read(cx.around, self.group, group) {
+            cx.steps.push_back(TaskStep::Decide(OpId(number), verdict));
+        }
+        cx.steps.push_back(TaskStep::End);
     }
 }
 
 /// Returns what a request needs of a group; `None` if it is decided without one.
-fn need_of(around: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
+pub(crate) fn need_of(around: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
     let keyspace = around.keyspaces.get(&call.request.subject().keyspace)?;
     let mut action = Action::of(&call.request, &keyspace.name);
     validate::names(action.collection.unwrap_or_default(), action.key.unwrap_or_default()).ok()?;
@@ -183,6 +162,3 @@ fn need_of(around: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
         key: action.key.map(<[u8]>::to_vec),
     })
 }
-
-/// Further timers wait for the next loop iteration. Guess: less than a millisecond of work.
-const TIMERS_PER_TICK: usize = 256;

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use shoal_protocol::client::ClientResponse;
-use shoal_protocol::conditional::{IdempotencyKey, Unmet};
+use shoal_protocol::client::{ClientResponse, DataRequest};
+use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Stamp, Unmet};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{
     AccessRow, Group, GroupChange, GroupRefusal, GroupRequest, GroupResponse, Memberships, RowChange, UserGroups,
@@ -20,37 +20,33 @@ use shoal_protocol::time::WallTime;
 use shoal_storage::rules::Rule;
 
 use super::cache::MEMBER_BYTES;
-use super::{GroupCall, NO_ROW, RowResult, value_in};
+use super::{GroupCall, NO_ROW, ROW_WITHIN, row_read, value_in};
 use crate::cluster::groups::apply;
+use crate::quorum::size::result_bytes;
+use crate::quorum::{OP_BYTES, OVERLOADED};
+use crate::task::{Call, RequestResult, TaskContext, TaskStep};
 
 #[derive(Debug)]
-pub(super) struct GroupTask {
+pub(crate) struct GroupTask {
     /// The caller; `None` for an operator.
     by: Option<UserId>,
     stage: TaskStage,
-    steps: VecDeque<TaskStep>,
+    /// The row that is read first.
+    first_key: String,
     /// The members or groups that the response can have.
     entries_count: usize,
 }
 
-#[derive(Debug)]
-pub(super) enum TaskStep {
-    /// Count so many further reads for the caller's rate. If it does not allow them, the task ends.
-    Count(u32),
-    Request(RowRequest),
-    Respond(Result<GroupResponse, RequestError>),
-}
-
 /// A read or a change of one row.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RowRequest {
-    /// Names the request in `record`.
-    pub(super) index: usize,
-    pub(super) key: String,
-    pub(super) change: Option<RowChange>,
-    pub(super) idempotency_key: Option<IdempotencyKey>,
+struct RowRequest {
+    /// Names the request in `on_result`.
+    index: usize,
+    key: String,
+    change: Option<RowChange>,
+    idempotency_key: Option<IdempotencyKey>,
     /// Whether the task succeeds without it.
-    pub(super) is_optional: bool,
+    is_optional: bool,
 }
 
 /// The response that a task waits for.
@@ -87,7 +83,7 @@ struct ListedGroups {
 }
 
 impl GroupTask {
-    pub(super) fn new(GroupCall { request, policy }: GroupCall, user: Option<&User>) -> Result<Self, RequestError> {
+    pub(crate) fn new(GroupCall { request, policy }: GroupCall, user: Option<&User>) -> Result<Self, RequestError> {
         let by = user.map(|user| user.id);
         let no_user = || RequestError::BadRequest { reason: "only the users of an issuer have groups".into() };
         let (key, stage) = match request {
@@ -112,63 +108,64 @@ impl GroupTask {
                 (Group::key(id), TaskStage::Trying(PlannedChange { id, change, idempotency_key, note, policy }))
             }
         };
-        let steps = [TaskStep::Request(RowRequest { key, ..RowRequest::default() })].into();
-        Ok(Self { by, stage, steps, entries_count: 0 })
+        Ok(Self { by, first_key: key, stage, entries_count: 0 })
     }
 
-    pub(super) fn next_step(&mut self) -> Option<TaskStep> {
-        self.steps.pop_front()
+    pub(crate) fn start(&mut self, cx: &mut TaskContext<'_>) {
+        RowRequest { key: std::mem::take(&mut self.first_key), ..RowRequest::default() }.start(cx);
     }
 
-    /// Ends a task that has no request in flight.
-    pub(super) fn fail(&mut self, error: RequestError) {
-        self.stage = TaskStage::Ended;
-        self.steps = [TaskStep::Respond(Err(error))].into();
-    }
-
-    pub(super) const fn held_bytes(&self) -> usize {
-        self.entries_count * MEMBER_BYTES
-    }
-
-    /// Takes the result of a request.
-    pub(super) fn record(&mut self, wall: WallTime, index: usize, result: RowResult) {
+    pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+        cx.spend(result_bytes(&result));
         let outcome = match std::mem::replace(&mut self.stage, TaskStage::Ended) {
-            TaskStage::Showing => value_in(result).and_then(|value| self.show(wall, value.as_ref())),
-            TaskStage::Trying(plan) => value_in(result).and_then(|value| self.try_change(wall, plan, value.as_ref())),
-            TaskStage::Writing(writes, response) => self.written(writes, response, result),
-            TaskStage::Listing(user) => value_in(result).map(|value| {
+            TaskStage::Showing => value_in(result).and_then(|value| self.show(cx, value.as_ref())),
+            TaskStage::Trying(plan) => value_in(result).and_then(|value| self.try_change(cx, plan, value.as_ref())),
+            TaskStage::Writing(writes, response) => self.written(cx, writes, response, result),
+            TaskStage::Listing(user) => value_in(result).and_then(|value| {
                 let listed = ListedGroups::new(user, value.as_ref());
-                let count = u32::try_from(listed.noted.len()).unwrap_or(u32::MAX);
-                self.steps.extend((count > 0).then_some(TaskStep::Count(count)));
-                self.confirm(listed);
+                if let count @ 1.. = u32::try_from(listed.noted.len()).unwrap_or(u32::MAX) {
+                    cx.client.account.admit_further(cx.around.now.instant, count)?;
+                }
+                self.confirm(cx, listed);
+                Ok(())
             }),
             TaskStage::Confirming(mut listed) => {
-                listed.record(wall, index, result);
-                return self.confirm(listed);
+                listed.record(cx.around.now.wall, index, result);
+                self.confirm(cx, listed);
+                Ok(())
             }
             TaskStage::Ended => return,
         };
-        self.steps.extend(outcome.err().map(|error| TaskStep::Respond(Err(error))));
+        if let Err(error) = outcome {
+            cx.respond(Err(error));
+        } else if !cx.reservation.grow_to(OP_BYTES + self.entries_count * MEMBER_BYTES) {
+            cx.respond(Err(OVERLOADED));
+        }
     }
 
-    fn show(&mut self, wall: WallTime, value: Option<&Value>) -> Result<(), RequestError> {
+    fn show(&mut self, cx: &mut TaskContext<'_>, value: Option<&Value>) -> Result<(), RequestError> {
         let group = value.and_then(Group::decode).filter(|group| self.by.is_none_or(|by| group.role_of(by).is_some()));
         let refusal = if self.by.is_some() { GroupRefusal::Denied } else { GroupRefusal::UnknownGroup };
         let mut group = group.ok_or(RequestError::Group(refusal))?;
 
         let is_admin = group.is_administered_by(self.by);
-        group.invitations.retain(|_, invitation| is_admin && wall < invitation.expires_at);
+        group.invitations.retain(|_, invitation| is_admin && cx.around.now.wall < invitation.expires_at);
         group.removed.clear();
         self.entries_count = group.members.len() + 2 * group.invitations.len();
         let role = self.by.and_then(|by| group.role_of(by)).map(String::from);
-        self.write(VecDeque::new(), GroupResponse::Shown { group, role });
+        self.write(cx, VecDeque::new(), GroupResponse::Shown { group, role });
         Ok(())
     }
 
     /// Tries a change on the row as it was read, and begins its writes. Even a refused proposal would store its outcome.
-    fn try_change(&mut self, wall: WallTime, plan: PlannedChange, value: Option<&Value>) -> Result<(), RequestError> {
+    fn try_change(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        plan: PlannedChange,
+        value: Option<&Value>,
+    ) -> Result<(), RequestError> {
         let PlannedChange { id, mut change, idempotency_key, note, policy } = plan;
-        let tried = apply(value, &change, wall).map_err(RequestError::Group)?;
+        let tried = apply(value, &change, cx.around.now.wall).map_err(RequestError::Group)?;
         let [before, after] = [value, Some(&tried)].map(|value| value.and_then(Group::decode).unwrap_or_default());
         if let RowChange::Change { by, change, .. } = &mut change {
             if let Some(role) = change.role().filter(|role| !policy.has_role(&after.kind, role)) {
@@ -188,55 +185,43 @@ impl GroupTask {
             let at = if Rule::UserRowsComeFirst.is_broken() { 0 } else { writes.len() };
             writes.insert(at, RowRequest { idempotency_key, ..write(Group::key(id), change) });
         }
-        self.write(writes, joined.map_or(GroupResponse::Changed, GroupResponse::Joined));
+        self.write(cx, writes, joined.map_or(GroupResponse::Changed, GroupResponse::Joined));
         Ok(())
     }
 
     /// Begins the first of the writes, or responds if there is none.
-    fn write(&mut self, writes: VecDeque<RowRequest>, response: GroupResponse) {
-        let Some(first) = writes.front() else { return self.steps.push_back(TaskStep::Respond(Ok(response))) };
-        self.steps.push_back(TaskStep::Request(first.clone()));
+    fn write(&mut self, cx: &mut TaskContext<'_>, writes: VecDeque<RowRequest>, response: GroupResponse) {
+        let Some(first) = writes.front() else { return cx.respond(Ok(ClientResponse::Group(Box::new(response)))) };
+        first.clone().start(cx);
         self.stage = TaskStage::Writing(writes, response);
     }
 
     fn written(
         &mut self,
+        cx: &mut TaskContext<'_>,
         mut writes: VecDeque<RowRequest>,
         response: GroupResponse,
-        result: RowResult,
+        result: RequestResult,
     ) -> Result<(), RequestError> {
         let Some(write) = writes.pop_front() else { return Err(NO_ROW) };
         match result {
             Ok(ClientResponse::Decided(Ok(_))) => {}
-            // Only the client knows whether its own key had an earlier attempt.
-            Err(RequestError::IdempotencyKeyRefused { idempotency_key }) if write.idempotency_key.is_none() => {
-                let again = RowRequest { idempotency_key: Some(idempotency_key), ..write.clone() };
-                self.steps.push_back(TaskStep::Request(again));
-                writes.push_front(write);
-                self.stage = TaskStage::Writing(writes, response);
-                return Ok(());
-            }
             _ if write.is_optional => {}
             Ok(ClientResponse::Decided(Err(Unmet::Group(refusal)))) => return Err(RequestError::Group(refusal)),
             Ok(_) => return Err(NO_ROW),
             Err(error) => return Err(error),
         }
-        self.write(writes, response);
+        self.write(cx, writes, response);
         Ok(())
     }
 
     /// Reads the next groups of a user. After the last one, prunes the user's row.
-    fn confirm(&mut self, mut listed: ListedGroups) {
+    fn confirm(&mut self, cx: &mut TaskContext<'_>, mut listed: ListedGroups) {
         self.entries_count = listed.noted.len();
         let end = listed.noted.len().min(listed.read_count + READS_IN_FLIGHT);
         for index in std::mem::replace(&mut listed.requested_count, end)..end {
             let key = Group::key(listed.noted[index].0);
-            self.steps.push_back(TaskStep::Request(RowRequest {
-                index,
-                key,
-                is_optional: true,
-                ..RowRequest::default()
-            }));
+            RowRequest { index, key, is_optional: true, ..RowRequest::default() }.start(cx);
         }
         if listed.read_count < end {
             self.stage = TaskStage::Confirming(listed);
@@ -252,7 +237,28 @@ impl GroupTask {
             is_optional: true,
             ..RowRequest::default()
         });
-        self.write(prune.into_iter().collect(), GroupResponse::Mine(found));
+        self.write(cx, prune.into_iter().collect(), GroupResponse::Mine(found));
+    }
+}
+
+impl RowRequest {
+    fn start(self, cx: &mut TaskContext<'_>) {
+        let (Self { index, key, change, idempotency_key, is_optional }, now) = (self, cx.around.now);
+        let deadline =
+            if is_optional { (now.instant + ROW_WITHIN).min(cx.client.deadline) } else { cx.client.deadline };
+        let read = if now.instant < deadline { row_read(cx.around, key) } else { Err(NO_ROW) };
+        let mut proposal = match read {
+            Ok(read) => read,
+            Err(error) => return cx.steps.push_back(TaskStep::Fail(index, error)),
+        };
+
+        // Only the client knows whether its own idempotency key had an earlier attempt.
+        let is_once = change.is_some() && idempotency_key.is_none();
+        let idempotency_key = idempotency_key.unwrap_or(IdempotencyKey { slot: cx.id.0, stamp: Stamp::of(now.wall) });
+        let change = change.map(|change| Change::Group(Box::new(change)));
+        proposal.write = change.map(|change| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
+        let request = if is_once { DataRequest::ProposeOnce(proposal) } else { DataRequest::Propose(proposal) };
+        cx.call(index, Call::of_node(cx.client.account.clone(), deadline).with(request));
     }
 }
 
@@ -262,7 +268,7 @@ impl ListedGroups {
         Self { user, noted, requested_count: 0, read_count: 0, found: Memberships::default(), denied: BTreeMap::new() }
     }
 
-    fn record(&mut self, wall: WallTime, index: usize, result: RowResult) {
+    fn record(&mut self, wall: WallTime, index: usize, result: RequestResult) {
         let (id, noted_at) = self.noted[index];
         self.read_count += 1;
         let is_old = wall.0.saturating_sub(noted_at.0) >= NOTE_KEPT_MS || Rule::RecentNotesStay.is_broken();

@@ -19,7 +19,6 @@ use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
 use shoal_protocol::conditional::{
     Change, Condition, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Unmet, Version,
 };
-use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Operation, Value};
 
 use super::documents::DocumentWrite;
@@ -200,38 +199,19 @@ impl AddressedObject {
                 stamp: Stamp::of(caller.now()),
             })
         };
-        let mut write = ConditionalWrite {
+        let write = ConditionalWrite {
             change,
             fence: terms.fence,
             idempotency_key: terms.idempotency_key.map_or_else(own, Ok)?,
         };
 
-        let mut stamps_left = if terms.idempotency_key.is_some() { 0 } else { STAMPS_MAX };
-        loop {
-            let proposal =
-                Proposal { place: self.place.clone(), write: Some(Box::new(write.clone())), is_failover: false };
-            match caller.request_raw(writing.timeout_ms, ClientRequest::Data(DataRequest::Propose(proposal))).await? {
-                Ok(ClientResponse::Decided(outcome)) => {
-                    let Done { version, number } = outcome?;
-                    return Ok(DoneDocument {
-                        version,
-                        value: number.map(|last| last.saturating_sub(block_rest)),
-                        fence: is_acquire.then_some(version),
-                    });
-                }
-                Ok(_) => return Err(Problem::senseless()),
-                Err(RequestError::IdempotencyKeyRefused { idempotency_key }) if stamps_left > 0 => {
-                    write.idempotency_key = idempotency_key
-                }
-                Err(error @ RequestError::IdempotencyKeyRefused { idempotency_key }) => {
-                    return Err(Problem::from(error).with(
-                        json!({ "idempotency_key": format!("{:x}:{}", idempotency_key.slot, idempotency_key.stamp.0) }),
-                    ));
-                }
-                Err(error) => return Err(error.into()),
-            }
-            stamps_left -= 1;
-        }
+        let proposal = Proposal { place: self.place.clone(), write: Some(Box::new(write)), is_failover: false };
+        let propose = if terms.idempotency_key.is_some() { DataRequest::Propose } else { DataRequest::ProposeOnce };
+        let response = caller.request(writing.timeout_ms, ClientRequest::Data(propose(proposal))).await?;
+        let ClientResponse::Decided(outcome) = response else { return Err(Problem::senseless()) };
+        let Done { version, number } = outcome?;
+        let value = number.map(|last| last.saturating_sub(block_rest));
+        Ok(DoneDocument { version, value, fence: is_acquire.then_some(version) })
     }
 }
 
@@ -320,5 +300,3 @@ pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("shoal-idempotency-key");
 pub(super) const NOT_CONSISTENT: &str = "conditions, fences, idempotency keys, add, next and locks need a consistent \
     keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
-/// New stamps that the node tries for a write without an idempotency key. One is enough unless the key is very busy.
-const STAMPS_MAX: u32 = 8;

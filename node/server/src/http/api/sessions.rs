@@ -11,14 +11,9 @@ use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
 use serde::Serialize;
-use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::SessionGrant;
-use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Conflict, NumberError, Numbered, Object, Operation};
-use shoal_protocol::time::WallTime;
 
 use super::{HttpCaller, Problem};
 
@@ -26,7 +21,7 @@ use super::{HttpCaller, Problem};
 #[derive(Clone, Copy)]
 pub(super) struct WriteNumber {
     pub(super) session: SessionGrant,
-    number: u32,
+    pub(super) number: u32,
 }
 
 #[derive(Serialize)]
@@ -59,53 +54,6 @@ impl WriteNumber {
             Some(Self { session, number: number.parse().ok().filter(|number| *number > 0)? })
         });
         numbered.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))
-    }
-
-    /// Returns whether the key of this context has the write already, or a later one of its session.
-    pub(super) fn is_repetition(self, context: &EncodedContext, operation: &Operation) -> bool {
-        let numbered = Numbered { session: self.session.actor, number: self.number, operation, seen: None };
-        context.claim().map_or(true, |context| numbered.is_repetition(&Object::of_context(context)))
-    }
-
-    /// Checks that a new write can change the fields of `found`. A repetition is acknowledged even if its document was deleted since.
-    pub(super) fn check_target(
-        self,
-        now: WallTime,
-        found: &Object,
-        operation: &Operation,
-        conflict: Conflict,
-    ) -> Result<(), RequestError> {
-        let numbered = Numbered { session: self.session.actor, number: self.number, operation, seen: None };
-        if numbered.is_repetition(found) { Ok(()) } else { found.check_target(operation, conflict, now) }
-    }
-
-    /// Binds a write: returns its delta, given the object that a quorum has shown.
-    pub(super) fn bind(
-        self,
-        now: WallTime,
-        found: &Object,
-        operation: &Operation,
-        seen: Option<&EncodedContext>,
-    ) -> Result<Bytes, Problem> {
-        // The node has accepted this context for the read of the key, so it is genuine.
-        let seen = seen.map(EncodedContext::claim).transpose().map_err(Problem::request)?;
-        let session = self.session.actor;
-        let number = self.number;
-        let numbered = Numbered { session, number, operation, seen: seen.as_ref() };
-        Ok(numbered.bind(found, now)?.encode())
-    }
-}
-
-impl From<NumberError> for Problem {
-    fn from(error: NumberError) -> Self {
-        let (status, code) = match error {
-            NumberError::TooEarly { .. } => (StatusCode::CONFLICT, "number_too_early"),
-            NumberError::Reused { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "number_reused"),
-            NumberError::Incomplete => (StatusCode::GATEWAY_TIMEOUT, "stale"),
-            NumberError::CounterChanged => return RequestError::CounterChanged.into(),
-            NumberError::Bind(_) => (StatusCode::BAD_REQUEST, "bad_request"),
-        };
-        Self::new(status, code, error.to_string())
     }
 }
 

@@ -1,21 +1,16 @@
 //! Reads and writes a single key, with or without a session.
 //!
 //! Invariant: without a session, a replica creates the dot of a write, so a repeated write counts again. In a
-//! session this node binds the write, and every other node would bind it to the same bytes, so a repeated write
-//! counts once. A crowded key takes the write of a further session without that session, and the response says so.
+//! session the write has a number, and counts once.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use shoal_client::lifetime::check_within;
-use shoal_client::nested::observes;
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{
-    self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode,
-};
+use shoal_protocol::client::{self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate};
 use shoal_protocol::conditional::Version;
 use shoal_protocol::object::{Footprint, Object, Operation, View};
 use shoal_protocol::time::WallTime;
@@ -59,15 +54,6 @@ pub(super) struct SentWrite {
 pub(super) enum MadeWrite {
     Merged(client::Written),
     Decided(DoneDocument),
-}
-
-/// A write to a keyspace that merges.
-struct RequestedWrite {
-    operation: Operation,
-    /// The context of what the client has seen.
-    seen: Option<EncodedContext>,
-    /// The session and the write's number in it, if there is one.
-    numbered: Option<WriteNumber>,
 }
 
 /// The response to a write.
@@ -153,10 +139,15 @@ impl AddressedObject {
             if let Some(kept) = kept {
                 operation = caller.beside(kept.get().len(), move || keep_lifetime(&kept, operation)).await??;
             }
-            return self
-                .merge(caller, writing, RequestedWrite { operation, seen: seen.into(), numbered })
-                .await
-                .map(MadeWrite::Merged);
+            let quorum = writing.quorum.map(QuorumParameter::mode);
+            let operate = Operate { place: self.place.clone(), operation, context: seen.into(), w: writing.w, quorum };
+            let written = if let Some(WriteNumber { session, number }) = numbered {
+                let request = DataRequest::Numbered { operate: Box::new(operate), number };
+                send(&caller.in_session(session), writing, request).await
+            } else {
+                send(caller, writing, DataRequest::Operate(operate)).await
+            };
+            return written.map(MadeWrite::Merged);
         }
 
         if numbered.is_some() || kept.is_some() || matches!(seen, SeenContext::This(_)) {
@@ -189,120 +180,6 @@ impl AddressedObject {
         let object_bytes = object.len();
         let document = move || Object::decode_shared(&object).ok()?.document_lifetime(conflict, now);
         Ok(check_within(caller.beside(object_bytes, document).await?, expiry)?)
-    }
-
-    async fn merge(
-        &self,
-        caller: &HttpCaller,
-        writing: &WriteParameters,
-        change: RequestedWrite,
-    ) -> Result<client::Written, Problem> {
-        if let Some(numbered) = change.numbered {
-            return self.write_numbered(&caller.in_session(numbered.session), writing, change, numbered).await;
-        }
-        let RequestedWrite { operation, seen: context, numbered: _ } = change;
-        let quorum = writing.quorum.map(QuorumParameter::mode);
-        let operate = Operate { place: self.place.clone(), operation, context, w: writing.w, quorum };
-        send(caller, writing, DataRequest::Operate(operate)).await
-    }
-
-    /// Performs a write in its session, or without it if the key is crowded.
-    async fn write_numbered(
-        &self,
-        caller: &HttpCaller,
-        writing: &WriteParameters,
-        change: RequestedWrite,
-        numbered: WriteNumber,
-    ) -> Result<client::Written, Problem> {
-        if self.info.spec.ttl_max_s.is_some() {
-            return Err(Problem::request("an expiring keyspace purges its keys, so it takes no numbered writes"));
-        }
-        let (place, w) = (self.place.clone(), writing.w);
-        // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
-        let quorum = Some(writing.quorum.map_or(QuorumMode::Strict, QuorumParameter::mode));
-
-        // Without a quorum, a weak or sloppy write is bound to one replica. Its number still makes it count once.
-        let is_relaxed = quorum == Some(QuorumMode::Sloppy) || w.is_some_and(|w| self.info.spec.class.is_weak_write(w));
-        let timeout_ms = writing.timeout_ms.map(|ms| if is_relaxed { ms.div_ceil(2) } else { ms });
-        let reading = |r| ReadParameters { r, timeout_ms, ..ReadParameters::default() };
-        let got = match self.read_before(caller, &reading(None), &change, numbered).await {
-            Err(problem) if is_relaxed && problem.lacks_quorum() => {
-                self.read_before(caller, &reading(Some(1)), &change, numbered).await?
-            }
-            got => got?,
-        };
-
-        if let Some(delta) = self.bind(caller, &got, &change, numbered).await? {
-            let contexts = vec![got.context.clone()];
-            // A session that the read has shown stays exact, even if the validating replica does not know it yet.
-            let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0);
-            let write = client::Write {
-                place: place.clone(),
-                delta,
-                contexts,
-                w,
-                quorum,
-                can_fall_back,
-                is_restore: false,
-                must_win: false,
-                has_read: matches!(change.operation, Operation::Patch(_)),
-            };
-            match send(caller, writing, DataRequest::Write(write)).await {
-                // The key became crowded after the read.
-                Err(problem) if problem.is_crowded() => {}
-                response => return response,
-            }
-        }
-
-        let RequestedWrite { operation, seen, numbered: _ } = change;
-        let context = seen.filter(|_| observes(&operation));
-        let operate = Operate { place, operation, context, w, quorum };
-        let written = send(caller, writing, DataRequest::Operate(operate)).await?;
-        Ok(client::Written { at_least_once: true, ..written })
-    }
-
-    /// Reads what a numbered write is bound to.
-    async fn read_before(
-        &self,
-        caller: &HttpCaller,
-        reading: &ReadParameters,
-        change: &RequestedWrite,
-        numbered: WriteNumber,
-    ) -> Result<Got, Problem> {
-        let footprint = Footprint::of(&change.operation);
-        let is_partial = footprint.is_some();
-        let got = self.get(caller, reading, change.seen.clone(), footprint).await?;
-        // The delta of a repetition removes all that the object lacks, so it needs the whole object.
-        if is_partial && numbered.is_repetition(&got.context, &change.operation) {
-            return self.get(caller, reading, change.seen.clone(), None).await;
-        }
-        Ok(got)
-    }
-
-    /// Returns the delta of a numbered write; `None` if the key that was read has no capacity for its session, or so many
-    /// counters that only a replica can reset them.
-    async fn bind(
-        &self,
-        caller: &HttpCaller,
-        got: &Got,
-        change: &RequestedWrite,
-        numbered: WriteNumber,
-    ) -> Result<Option<Bytes>, Problem> {
-        let (object, now, limits) = (got.object.clone(), caller.now(), caller.site.web.limits);
-        let mut operation = change.operation.clone();
-        self.info.spec.prepare(&mut operation, now)?;
-        let (seen, conflict) = (change.seen.clone(), self.info.spec.conflict);
-        let bind = move || {
-            let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
-            // A crowded key does not know the earlier numbers of such a session, so this check comes first.
-            if limits.crowds_out(&found, numbered.session.actor) {
-                return Ok(None);
-            }
-            numbered.check_target(now, &found, &operation, conflict)?;
-            let delta = numbered.bind(now, &found, &operation, seen.as_ref())?;
-            Ok(Object::decode_delta(&delta).is_ok().then_some(delta))
-        };
-        caller.beside(got.object.len(), bind).await?
     }
 
     async fn get(

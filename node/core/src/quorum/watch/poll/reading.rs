@@ -12,13 +12,12 @@ use shoal_protocol::watch::{Changes, ShownRow};
 use shoal_storage::invariants::Violation;
 
 use super::{ChangePoll, PollKind, PollStage};
-use crate::quorum::confirming::CONFIRMED_ROWS_MAX;
 use crate::quorum::tally::{QuorumVerdict, Tally};
 use crate::quorum::watch::TRANSIT;
 use crate::quorum::watch::cursor::WatchCursor;
 use crate::quorum::watch::key_read::KeyRead;
 use crate::quorum::watch::shared::READ_WITHIN;
-use crate::quorum::{OpContext, Step};
+use crate::quorum::{CONFIRMED_ROWS_MAX, OpContext, Step};
 
 #[derive(Debug, Default)]
 pub(super) struct ChangeReading {

@@ -1,0 +1,159 @@
+//! Runs tasks: calls them, and performs their steps.
+//!
+//! Invariant: a task that ends takes its watch with it, because that could wait for minutes. Its other requests run to their end.
+
+use std::collections::VecDeque;
+
+use shoal_protocol::time::Instant;
+
+use super::{Call, ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, RunningOp};
+use crate::admission::Account;
+use crate::quorum::op::Op;
+use crate::task::groups::gate::{GateTimer, ReadPayer};
+use crate::task::groups::gating::GroupFetch;
+use crate::task::{Task, TaskContext, TaskStep};
+
+#[derive(Debug)]
+pub(super) struct RunningTask<T> {
+    pub(super) reply: ReplySlot<T>,
+    pub(super) task: Task,
+    /// The last watch that it has started.
+    pub(super) watch: Option<OpId>,
+    client: Call<()>,
+    steps: VecDeque<TaskStep>,
+    /// Whether `run_task` is on the stack. A request can fail while it is started, and must not deepen the stack.
+    is_running: bool,
+}
+
+impl<T: Copy> Coordinator<T> {
+    pub(super) fn start_task(
+        &mut self,
+        around: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        call: Call<Task>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        self.next_id += 1;
+        let (id, (client, task)) = (OpId(self.next_id), call.split());
+        let steps = VecDeque::new();
+        self.tasks.insert(id, RunningTask { reply, task, watch: None, client, steps, is_running: false });
+        self.step_task(around, id, out, Task::start);
+    }
+
+    /// Calls a task, and performs the steps that it asks for.
+    pub(super) fn step_task(
+        &mut self,
+        around: ClusterView<'_>,
+        id: OpId,
+        out: &mut Vec<Effect<T>>,
+        take: impl FnOnce(&mut Task, &mut TaskContext<'_>),
+    ) {
+        let response_bytes_max = self.budget.response_bytes_max();
+        let Self { tasks, limits, quantum, gate, shared_polls, .. } = self;
+        let Some(RunningTask { reply, task, client, steps, is_running, .. }) = tasks.get_mut(&id) else { return };
+        let reservation = &mut reply.reservation;
+        let mut cx = TaskContext {
+            around,
+            id,
+            client,
+            reservation,
+            limits,
+            response_bytes_max,
+            quantum,
+            gate,
+            shared_polls,
+            steps,
+        };
+        take(task, &mut cx);
+        if !std::mem::replace(is_running, true) {
+            self.run_task(around, id, out);
+        }
+    }
+
+    fn run_task(&mut self, around: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
+        while let Some(running) = self.tasks.get_mut(&id) {
+            let Some(step) = running.steps.pop_front() else {
+                (running.is_running, running.steps) = (false, VecDeque::new());
+                return;
+            };
+            let (caller, reservation) = (running.reply.caller, running.client.account.reservation());
+            let reply = move |index| ReplySlot { origin: Origin::Task { id, index }, caller, reservation };
+
+            match step {
+                TaskStep::Request(index, call) => self.admit(around, reply(index), *call, out),
+                TaskStep::Fail(index, error) => self.deliver(around, reply(index), Err(error), out),
+                TaskStep::Run { op, view, deadline } => {
+                    // If the view has changed since, `step` adds its quorums.
+                    let op = self.insert(ClusterView { view, ..around }, reply(0), deadline, op);
+                    self.step(around, op, out, Op::start);
+                }
+                TaskStep::Decide(gated, verdict) => self.step_task(around, gated, out, |task, cx| {
+                    if let Task::Gated(gated) = task {
+                        gated.follow(cx, verdict);
+                    }
+                }),
+                TaskStep::Wake { watch, bytes, failure } => {
+                    if let Some(RunningOp { op: Op::Watch(watch), .. }) = self.ops.get_mut(&watch) {
+                        watch.failure = failure.map(Box::new);
+                    }
+                    self.wake_fairly(around, watch, bytes, out);
+                }
+                TaskStep::Respond(result, validity) => {
+                    let Some(reply) = self.remove_task(around.now.instant, id) else { return };
+                    if let (Some(validity), Origin::Task { id, index }) = (validity, reply.origin)
+                        && let Some(RunningTask { task: Task::Batch(batch), .. }) = self.tasks.get_mut(&id)
+                    {
+                        batch.limit_result(index, validity);
+                    }
+                    self.deliver(around, reply, result, out);
+                }
+                TaskStep::End => _ = self.remove_task(around.now.instant, id),
+            }
+        }
+    }
+
+    pub(super) fn remove_task(&mut self, now: Instant, id: OpId) -> Option<ReplySlot<T>> {
+        let RunningTask { reply, watch, .. } = self.tasks.remove(&id)?;
+        self.gate.remove(id.0);
+        if let Some(watch) = watch {
+            self.remove(now, watch);
+        }
+        Some(reply)
+    }
+
+    /// Handles some of the timers of the gate and of shared polls that are due.
+    pub(super) fn wake_tasks(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        for _ in 0..GATE_TIMERS_PER_TICK {
+            match self.gate.pop_timer(around.now.instant) {
+                None => break,
+                Some(GateTimer::Request(number)) => self.step_task(around, OpId(number), out, Task::woken),
+                Some(GateTimer::Read(group)) => {
+                    let payer = self.gate.begin_read(around, group, self.next_id + 1);
+                    if let Some(ReadPayer { account, is_member }) = payer {
+                        self.start_own_task(around, account, Task::GroupFetch(GroupFetch { group, is_member }), out);
+                    }
+                }
+            }
+        }
+
+        for _ in 0..POLLS_PER_TICK {
+            let Some((poll, task)) = self.shared_polls.pop_timer(around.now.instant) else { break };
+            if let Some(id) = task.filter(|id| self.tasks.get(id).is_some()) {
+                self.step_task(around, id, out, Task::woken);
+            } else if let Some(account) = self.shared_polls.account_of(poll) {
+                self.start_own_task(around, account, Task::SharedPoll(poll), out);
+            }
+        }
+    }
+
+    /// Starts a task that serves many clients. It chooses the deadlines of its requests, and has no response.
+    fn start_own_task(&mut self, around: ClusterView<'_>, payer: Account, task: Task, out: &mut Vec<Effect<T>>) {
+        let reply = ReplySlot::outside(self.no_caller, &payer);
+        self.start_task(around, reply, Call::of_node(payer, around.now.instant).with(task), out);
+    }
+}
+
+/// Further timers wait for the next loop iteration. Guess: less than a millisecond of work.
+const GATE_TIMERS_PER_TICK: usize = 256;
+/// The same for shared polls.
+const POLLS_PER_TICK: usize = 64;

@@ -1,0 +1,123 @@
+//! Tasks: requests that consist of other requests.
+//!
+//! Example: a delete without a context must remove what a quorum has. Its task starts a read, bases the write on the result,
+//! starts that write, and responds with its outcome.
+//! Shape: the coordinator calls `start` once, and `on_result` for each request that the task has started. The task says through its
+//! `TaskContext` what happens next, and counts its memory there. A new kind gets a variant here and a file of its own.
+//! Source: docs/design/requests.md#tasks, docs/decisions/0101.
+//! Invariants: a task sends nothing to a replica. Each of its requests gets one result by its deadline, so it needs no timer for
+//! that. A task ends at once when its client leaves, so it must be safe to stop between any two requests.
+
+pub(crate) mod batch;
+pub(crate) mod confirming;
+mod context;
+pub(crate) mod groups;
+mod numbered_write;
+mod read_then_write;
+mod restamping;
+mod shared_poll;
+
+use shoal_protocol::client::{ClientResponse, DataRequest};
+use shoal_protocol::error::RequestError;
+
+use self::batch::Batch;
+use self::confirming::Confirming;
+pub use self::context::Call;
+pub(crate) use self::context::{TaskContext, TaskStep};
+use self::groups::gating::{Gated, GroupFetch};
+use self::groups::task::GroupTask;
+use self::numbered_write::NumberedTask;
+use self::read_then_write::ReadThenWrite;
+use self::restamping::Restamping;
+use crate::quorum::ClusterView;
+use crate::quorum::op::Op;
+use crate::quorum::watch::shared::SharedPollId;
+
+#[derive(Debug)]
+pub(crate) enum Task {
+    Batch(Box<Batch>),
+    Confirming(Box<Confirming>),
+    Gated(Box<Gated>),
+    Group(Box<GroupTask>),
+    GroupFetch(GroupFetch),
+    Numbered(Box<NumberedTask>),
+    ReadThenWrite(Box<ReadThenWrite>),
+    Restamping(Box<Restamping>),
+    SharedPoll(SharedPollId),
+}
+
+/// What carries out a request for data. Plain gets and puts need no task.
+pub(crate) enum Execution {
+    Op(Op),
+    Task(Task),
+}
+
+pub(crate) type RequestResult = Result<ClientResponse, RequestError>;
+
+impl Task {
+    pub(crate) fn start(&mut self, cx: &mut TaskContext<'_>) {
+        match self {
+            Self::Batch(task) => task.start(cx),
+            Self::Confirming(task) => task.read_rows(cx),
+            Self::Gated(task) => task.start(cx),
+            Self::Group(task) => task.start(cx),
+            Self::GroupFetch(task) => task.start(cx),
+            Self::Numbered(task) => task.read(cx),
+            Self::ReadThenWrite(task) => task.read(cx),
+            Self::Restamping(task) => task.propose(cx),
+            Self::SharedPoll(id) => shared_poll::tend(cx, *id),
+        }
+    }
+
+    /// Takes the result of the request that was started with `index`.
+    pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+        match self {
+            Self::Batch(task) => task.on_result(cx, index, result),
+            Self::Confirming(task) => task.on_result(cx, index, result),
+            Self::Gated(task) => task.on_result(cx, result),
+            Self::Group(task) => task.on_result(cx, index, result),
+            Self::GroupFetch(task) => task.on_result(cx, result),
+            Self::Numbered(task) => task.on_result(cx, result),
+            Self::ReadThenWrite(task) => task.on_result(cx, result),
+            Self::Restamping(task) => task.on_result(cx, result),
+            Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
+        }
+    }
+
+    /// Continues after a timer of the gate or of a shared poll.
+    pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
+        if let Self::Gated(task) = self {
+            task.woken(cx);
+        } else if let Self::SharedPoll(id) = self {
+            shared_poll::tend(cx, *id);
+        }
+    }
+}
+
+impl Execution {
+    /// Checks a permitted request. `refusal_of_parts` is set if its client may only delete whole keys.
+    #[inline]
+    pub(crate) fn of(
+        around: ClusterView<'_>,
+        client: &Call<()>,
+        request: DataRequest,
+        refusal_of_parts: Option<RequestError>,
+    ) -> Result<Self, RequestError> {
+        // The requests of these two tasks are checked against the client's rights again.
+        if let DataRequest::Numbered { operate, number } = request {
+            return Ok(Self::Task(Task::Numbered(Box::new(NumberedTask::new(around, *operate, number)?))));
+        } else if let DataRequest::ProposeOnce(proposal) = request {
+            return Ok(Self::Task(Task::Restamping(Box::new(Restamping::new(proposal)))));
+        }
+
+        let op = Op::new(around, client.session, &client.rights, request)?;
+        let Op::Write(mut write) = op else { return Ok(Self::Op(op)) };
+        if let Some(refusal) = refusal_of_parts {
+            write.demand_whole_key(around, client.session, refusal);
+        }
+        Ok(match write.read_of_whole_key().or_else(|| write.read_before(around)) {
+            Some(get) => Self::Task(Task::ReadThenWrite(Box::new(ReadThenWrite::new(around, get, write)))),
+            None => Self::Op(Op::Write(write)),
+        })
+    }
+}

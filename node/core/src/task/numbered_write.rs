@@ -1,0 +1,204 @@
+//! A numbered write: the node reads the key, binds the operation in place of its client, and writes the delta.
+//!
+//! Shape: the read shows the session's last number and its totals (`Numbered`). Without a read quorum, a weak or sloppy write is bound
+//! to what one replica has, or else to its client's context. A crowded key takes the operation without its session.
+//! Source: docs/design/requests.md#the-read-before-a-write.
+//! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its key is crowded.
+
+use shoal_protocol::causality::{Context, EncodedContext};
+use shoal_protocol::client::{ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, QuorumMode, Write};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Footprint, NumberError, Numbered, Object, Operation};
+
+use super::{Call, RequestResult, TaskContext};
+use crate::quorum::{ClusterView, OP_BYTES, validate};
+
+#[derive(Debug)]
+pub(crate) struct NumberedTask {
+    operate: Operate,
+    number: u32,
+    spec: KeyspaceSpec,
+    /// What the next read asks for; `None` for the whole object.
+    footprint: Option<Footprint>,
+    /// The error of the quorum read, if the write goes on without it.
+    read_error: Option<RequestError>,
+    stage: NumberedStage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum NumberedStage {
+    Reading,
+    InSession,
+    WithoutSession,
+}
+
+impl NumberedTask {
+    pub(super) fn new(around: ClusterView<'_>, mut operate: Operate, number: u32) -> Result<Self, RequestError> {
+        let info = validate::keyspace(around, operate.place.keyspace)?;
+        validate::merges(info)?;
+        let invalid = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
+        if info.spec.ttl_max_s.is_some() {
+            return invalid("an expiring keyspace purges its keys, so it takes no numbered writes");
+        } else if number == 0 {
+            return invalid("the writes of a session are numbered from 1");
+        }
+        info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
+
+        // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
+        operate.quorum.get_or_insert(QuorumMode::Strict);
+        let footprint = Footprint::of(&operate.operation);
+        Ok(Self { operate, number, spec: info.spec, footprint, read_error: None, stage: NumberedStage::Reading })
+    }
+
+    pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
+        let r = self.read_error.as_ref().map(|_| 1);
+        let min_ctx = self.operate.context.clone().filter(|_| r.is_none() || self.is_removal());
+        let get = Get { place: self.operate.place.clone(), r, min_ctx };
+        let request = match self.footprint.clone() {
+            Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
+            None => DataRequest::Get(get),
+        };
+        let deadline = if self.is_weak_or_sloppy() { cx.half_time() } else { cx.client.deadline };
+        cx.call(0, Call { deadline, ..cx.client.clone().with(request) });
+    }
+
+    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) {
+        match (self.stage, result) {
+            (NumberedStage::Reading, result) => {
+                if let Err(error) = self.on_read(cx, result) {
+                    cx.respond(Err(error));
+                }
+            }
+            // The key became crowded after the read. The client may have made other attempts.
+            (NumberedStage::InSession, Err(error))
+                if Fallback::after(&error, &self.operate.operation, true) == Some(Fallback::WithoutSession) =>
+            {
+                self.write(cx, None);
+            }
+            (NumberedStage::WithoutSession, Ok(ClientResponse::Written(written))) => {
+                cx.respond(Ok(ClientResponse::Written(written.without_session())));
+            }
+            (NumberedStage::InSession | NumberedStage::WithoutSession, result) => cx.respond(result),
+        }
+    }
+
+    fn on_read(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) -> Result<(), RequestError> {
+        match result {
+            Ok(ClientResponse::Got(got)) => {
+                cx.spend(got.object.len());
+                let found = Object::decode_shared(&got.object).map_err(|_| UNREADABLE)?;
+                // The delta of a repetition removes all that the object lacks, so it needs the whole object.
+                if self.numbered(cx, None).is_repetition(&found) && self.footprint.take().is_some() {
+                    self.read(cx);
+                } else {
+                    let bound = self.bind(cx, &found, Some(got.context))?;
+                    self.write(cx, bound);
+                }
+            }
+            Err(error) if error.is_retryable() && self.is_weak_or_sloppy() && self.read_error.is_none() => {
+                self.read_error = Some(error);
+                self.read(cx);
+            }
+            Err(error @ RequestError::Unavailable { .. }) if self.read_error.is_some() => {
+                // No replica can be read. A context shows the session's last number, but neither its totals nor what to remove.
+                let known = Object::of_context(self.seen(cx)?.unwrap_or_default());
+                let needs_totals = self.number > 1 && !self.operate.operation.additions().is_empty();
+                if needs_totals || self.is_removal() || self.numbered(cx, None).is_repetition(&known) {
+                    return Err(error);
+                }
+                let bound = self.bind(cx, &known, None).map_err(|_| error)?;
+                self.write(cx, bound);
+            }
+            Err(error) => return Err(error),
+            Ok(_) => return Err(UNREADABLE),
+        }
+        Ok(())
+    }
+
+    /// Binds the operation to `found`, which has the context `read` if replicas have shown it. Returns `None` if the key has
+    /// no capacity for the session.
+    fn bind(
+        &self,
+        cx: &TaskContext<'_>,
+        found: &Object,
+        read: Option<EncodedContext>,
+    ) -> Result<Option<Write>, RequestError> {
+        // A crowded key does not know the earlier numbers of such a session, so this check comes first.
+        if cx.limits.crowds_out(found, cx.client.session) {
+            return Ok(None);
+        }
+        let (Operate { place, operation, context, w, quorum }, wall) = (&self.operate, cx.around.now.wall);
+        let seen = self.seen(cx)?;
+        let numbered = self.numbered(cx, seen.as_ref());
+
+        // A repetition is acknowledged even if its document was deleted since.
+        if !numbered.is_repetition(found) {
+            let is_ahead = |seen: &Context| !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen));
+            match (found.check_target(operation, self.spec.conflict, wall), &self.read_error) {
+                // Only a quorum proves that a document is absent. A client that has read a later state knows better.
+                (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {}
+                (Err(RequestError::NoDocument), Some(error)) => return Err(error.clone()),
+                (verdict, _) => verdict?,
+            }
+        }
+
+        let delta = numbered.bind(found, wall).map_err(|error| refusal(error, found))?.encode();
+        // Only a replica can reset more counters than the delta of a session may name.
+        Ok(Object::decode_delta(&delta).is_ok().then(|| Write {
+            place: place.clone(),
+            delta,
+            contexts: read.into_iter().chain(context.clone().filter(|_| self.read_error.is_some())).collect(),
+            w: *w,
+            quorum: *quorum,
+            // A session that the read has shown stays exact, even if the validating replica does not know it yet.
+            can_fall_back: found.context().max(cx.client.session) == 0,
+            is_restore: false,
+            must_win: false,
+            has_read: matches!(operation, Operation::Patch(_)),
+        }))
+    }
+
+    /// Starts the `bound` write, or else the operation without its session.
+    fn write(&mut self, cx: &mut TaskContext<'_>, bound: Option<Write>) {
+        let (stage, request) = match bound {
+            Some(write) => (NumberedStage::InSession, DataRequest::Write(write)),
+            None => (NumberedStage::WithoutSession, DataRequest::Operate(self.operate.clone().into_fallback())),
+        };
+        self.stage = stage;
+        // The client's connection counts the operation, but not what the read has added to it.
+        let added_bytes = request.written_bytes().saturating_sub(self.operate.operation.bytes_count());
+        cx.reservation.set(OP_BYTES + added_bytes + request.context_bytes());
+        cx.request(0, request);
+    }
+
+    fn numbered<'a>(&'a self, cx: &TaskContext<'_>, seen: Option<&'a Context>) -> Numbered<'a> {
+        Numbered { session: cx.client.session, number: self.number, operation: &self.operate.operation, seen }
+    }
+
+    fn seen(&self, cx: &TaskContext<'_>) -> Result<Option<Context>, RequestError> {
+        self.operate.context.as_ref().map(|seen| validate::open(cx.around, &self.operate.place, seen)).transpose()
+    }
+
+    /// Returns whether the operation has its effect only on content that the read shows.
+    fn is_removal(&self) -> bool {
+        self.operate.operation.removes_seen(self.spec.conflict)
+    }
+
+    fn is_weak_or_sloppy(&self) -> bool {
+        let Operate { w, quorum, .. } = self.operate;
+        quorum == Some(QuorumMode::Sloppy) || w.is_some_and(|w| self.spec.class.is_weak_write(w))
+    }
+}
+
+fn refusal(error: NumberError, found: &Object) -> RequestError {
+    match error {
+        NumberError::TooEarly { number, last } => RequestError::NumberTooEarly { number, last },
+        NumberError::Reused { number } => RequestError::NumberReused { number },
+        NumberError::Incomplete => RequestError::Stale { object: found.encode() },
+        NumberError::CounterChanged => RequestError::CounterChanged,
+        NumberError::Bind(error) => RequestError::BadRequest { reason: error.to_string() },
+    }
+}
+
+/// The error for a read that has returned no object.
+const UNREADABLE: RequestError = RequestError::Unavailable { replied: 0, needed: 1 };

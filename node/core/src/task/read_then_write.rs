@@ -1,0 +1,52 @@
+//! A write that begins with a read of its key, such as a removal without a context.
+//!
+//! Shape: `Write::read_before` says whether a write needs the read, and `Write::base_on` what follows from its result.
+//! Source: docs/design/requests.md#the-read-before-a-write.
+
+use shoal_protocol::client::Get;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::ViewId;
+
+use super::{RequestResult, TaskContext, TaskStep};
+use crate::quorum::op::Op;
+use crate::quorum::read::Read;
+use crate::quorum::write::Write;
+use crate::quorum::{ClusterView, OP_BYTES};
+
+#[derive(Debug)]
+pub(crate) struct ReadThenWrite {
+    get: Get,
+    /// `None` once it has started.
+    write: Option<Box<Write>>,
+    /// The view from which the write's quorums were computed.
+    view: ViewId,
+}
+
+impl ReadThenWrite {
+    pub(super) fn new(around: ClusterView<'_>, get: Get, write: Box<Write>) -> Self {
+        Self { get, write: Some(write), view: around.view }
+    }
+
+    pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
+        let footprint = self.write.as_ref().and_then(|write| write.footprint());
+        let read = Read::partial(cx.around, self.get.clone(), footprint);
+        cx.run(read.map(|read| Op::Read(Box::new(read))), cx.half_time());
+    }
+
+    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) {
+        let Some(mut write) = self.write.take() else { return cx.respond(result) };
+
+        // Other writes can leave the read to the replica that binds them, but only the coordinator checks rights.
+        let lacks_quorum = self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
+        if lacks_quorum && write.is_weak_or_sloppy() && write.read_of_whole_key().is_some() {
+            (self.get.r, self.write) = (Some(1), Some(write));
+            return self.read(cx);
+        }
+
+        if let Err(error) = write.base_on(cx.around, result) {
+            return cx.respond(Err(error));
+        }
+        cx.reservation.set(OP_BYTES);
+        cx.steps.push_back(TaskStep::Run { op: Op::Write(write), view: self.view, deadline: cx.client.deadline });
+    }
+}
