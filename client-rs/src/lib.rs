@@ -14,7 +14,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Modules: session, retry, watching, listing, nested, value, url, error (no I/O); transport (connections), quic (the
+//! Modules: session, retry, write, watching, listing, nested, value, url, error (no I/O); transport (connections), quic (the
 //! only transport), client (the handles). Invariant: `cargo check --no-default-features` builds for wasm32.
 
 #![warn(missing_docs)]
@@ -28,6 +28,7 @@ pub mod session;
 pub mod url;
 pub mod value;
 pub mod watching;
+pub mod write;
 
 #[cfg(feature = "quic")]
 mod client;

@@ -10,20 +10,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{BATCH_COUNT_MAX, BatchItem, ClientRequest, ClientResponse, Get, Operate, Written};
+use shoal_protocol::client::{
+    BATCH_COUNT_MAX, BatchItem, ClientRequest, ClientResponse, Fallback, Get, Operate, Written,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Operation};
 use shoal_protocol::time::Instant;
 
 use super::engine::{Call, Reply};
 use super::key::{is_cured_by_read, lacks_quorum};
-use super::operate::{fallback, minted, not_a, operate, read, written};
+use super::operate::{minted, not_a, read, written};
 use super::shared_session::{OpenGuard, SharedSession};
 use super::{Client, Key, Snapshot};
 use crate::error::Error;
-use crate::nested;
 use crate::retry::Repeat;
 use crate::session::{BindError, Intent, Observed, Verdict};
+use crate::write::{fallback, operate};
 
 /// Operations to be sent together. The results have the order in which the operations were added.
 #[derive(Clone, Debug)]
@@ -70,7 +72,7 @@ impl Batch {
 
     /// Adds an operation. If it depends on the current state, the key is read first.
     pub fn operate(&mut self, key: &Key, operation: Operation) {
-        let must_read = nested::observes(&operation) || operation.needs_document(key.info.spec.conflict);
+        let must_read = operation.observes() || operation.needs_document(key.info.spec.conflict);
         let observed = if must_read { None } else { Some(Arc::default()) };
         let operation = Some(key.timed(operation));
         self.items.push(Item { key: key.clone(), operation, observed });
@@ -301,12 +303,13 @@ impl Batch {
             let must_follow = response.is_ok()
                 && superseded.contains(&&key.place)
                 && operation.as_ref().is_some_and(|operation| !operation.binds_counters());
-            // If another attempt is stored, a patch that is bound again adds twice. So its outcome stays unknown.
-            let may_have_added = has_rival && operation.as_ref().is_some_and(|patch| !patch.additions().is_empty());
-            let is_superseded =
-                !may_have_added && matches!(response, Err(Error::Request(RequestError::Superseded { .. })));
-            superseded.extend(is_superseded.then_some(&key.place));
-            if must_follow || is_superseded || matches!(response, Err(Error::Request(RequestError::Crowded))) {
+            let next = match (&response, operation) {
+                (Err(Error::Request(refusal)), Some(operation)) => Fallback::after(refusal, operation, has_rival),
+                _ => None,
+            };
+            superseded.extend(matches!(next, Some(Fallback::DateAfter(_))).then_some(&key.place));
+            // The outcome of a write that must keep its date stays unknown, and its caller can repeat it.
+            if must_follow || next.is_some_and(|next| next != Fallback::KeepDate) {
                 crowded.push(at);
             }
             verdicts[at] = Some(close(&mut open, response, has_rival));
@@ -345,10 +348,8 @@ impl Batch {
         let requests = intents.map(|intent| BatchItem::Operate(request(&intent))).collect();
         let responses = self.send_request(session, requests, Repeat::CountsAgain, deadline).await.response;
         for (at, response) in now.iter().zip(responses) {
-            // A refusal says nothing about an earlier attempt of the bound form.
-            let is_refused = response.as_ref().is_err_and(|error| !error.may_have_happened());
             let is_unknown = matches!(&verdicts[*at], Some(Err(error)) if error.may_have_happened());
-            if !(is_refused && is_unknown) {
+            if !response.as_ref().is_err_and(|error| Fallback::reports_first(is_unknown, error.may_have_happened())) {
                 verdicts[*at] = Some(response.and_then(minted).map(BatchResponse::Written));
             }
         }

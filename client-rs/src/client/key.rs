@@ -15,7 +15,6 @@ use super::operate::Options;
 use super::{Client, Counter, Document, Flag, Lock, Map, Register, Set, Snapshot, Versioned};
 use crate::error::Error;
 use crate::lifetime::check_within;
-use crate::nested;
 use crate::session::{Intent, Observed};
 use crate::transport::locked;
 
@@ -141,7 +140,7 @@ impl Key {
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         let conflict = self.info.spec.conflict;
         let is_patch = matches!(operation, Operation::Patch(_));
-        let needs_read = if is_patch { operation.needs_read(conflict) } else { nested::observes(&operation) };
+        let needs_read = if is_patch { operation.needs_read(conflict) } else { operation.observes() };
         if !needs_read && !operation.needs_document(conflict) {
             if !is_patch && !matches!(operation, Operation::MapUpdate { .. }) {
                 return self.apply(operation, &Observed::default()).await;

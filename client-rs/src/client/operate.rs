@@ -1,8 +1,6 @@
 //! Reads and writes of single keys: binding, sending and closing operations.
 //!
-//! A crowded key refuses a new session. The operation then *falls back*: it is sent again for a node to mint, and its
-//! result says `at_least_once` (docs/design/data-model.md#crowded-keys).
-//! A value that an `lww` key refuses for its date is bound again with a later one, or falls back (docs/design/data-model.md#dates).
+//! A write that its key refuses goes on in the form that `crate::write` names.
 //! The futures of the less usual ways are boxed, because every request would otherwise copy their size.
 
 use std::sync::Arc;
@@ -10,7 +8,7 @@ use std::time::Duration;
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode, Write, Written,
+    ClientRequest, ClientResponse, DataRequest, Fallback, Get, Got, KeyspaceInfo, Operate, QuorumMode, Write, Written,
 };
 use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
@@ -22,10 +20,10 @@ use super::engine::{Call, Engine};
 use super::queues::Called;
 use super::shared_session::{BindFailure, SharedSession};
 use crate::error::Error;
-use crate::nested;
 use crate::retry::Repeat;
 use crate::session::{BoundOperation, Intent, Observed, Verdict};
 use crate::transport::Clock;
+use crate::write::{NextForm, next_form, operate};
 
 /// Options of requests, from a handle.
 #[derive(Clone, Debug, Default)]
@@ -188,32 +186,24 @@ impl Engine {
             Err(failure) => {
                 let unknown = failure.give_up.may_have_happened;
                 open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
-                let is_crowded = failure.give_up.is_crowded();
-                let later = if let Some(RequestError::Superseded { hlc }) = failure.give_up.response {
-                    Some(hlc)
-                } else {
-                    None
-                };
+                let date_after = |hlc| must_win && session.date_after(&self.clock, &key.place, hlc);
+                let next = next_form(intent, &failure.give_up, date_after);
                 let error = self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
-                if !is_crowded && later.is_none() {
-                    return Err(error);
-                }
-
-                if unknown && !is_crowded && !intent.operation.additions().is_empty() {
-                    // Bound again, the additions of this patch could count twice. So it keeps its date.
-                    let written = Box::pin(self.send_bound(&open.operation, true)).await?;
-                    open.decide(Verdict::Applied);
-                    return Ok(written);
-                }
-
-                let second = if must_win && later.is_some_and(|hlc| session.date_after(&self.clock, &key.place, hlc)) {
-                    // Only a concurrent value can have a still later date.
-                    Box::pin(self.apply_once(key, intent, deadline, false)).await
-                } else {
-                    Box::pin(self.let_a_node_mint(key, fallback(intent), deadline)).await
+                let second = match next {
+                    None => return Err(error),
+                    Some(NextForm::Repeated) => {
+                        let written = Box::pin(self.send_bound(&open.operation, true)).await?;
+                        open.decide(Verdict::Applied);
+                        return Ok(written);
+                    }
+                    Some(NextForm::Rebound) => Box::pin(self.apply_once(key, intent, deadline, false)).await,
+                    Some(NextForm::WithoutSession(operate)) => {
+                        Box::pin(self.let_a_node_mint(key, *operate, deadline)).await
+                    }
                 };
-                // A refusal of the second form says nothing about an earlier attempt of the first one.
-                second.map_err(|second| if unknown && !second.may_have_happened() { error } else { second })
+                second.map_err(|second| {
+                    if Fallback::reports_first(unknown, second.may_have_happened()) { error } else { second }
+                })
             }
         }
     }
@@ -236,24 +226,6 @@ impl Engine {
         }
         error
     }
-}
-
-/// Creates the request for an operation that a node must mint.
-pub(super) fn operate(intent: &Intent<'_>) -> Operate {
-    Operate {
-        place: intent.place.clone(),
-        operation: intent.operation.clone(),
-        context: intent.observed.contexts.first().cloned(),
-        w: intent.w,
-        quorum: intent.quorum,
-    }
-}
-
-/// Creates the request for an operation that a crowded key has refused. An addition names no context. It then replaces
-/// the equal additions that the replica has, so these do not pile up.
-pub(super) fn fallback(intent: &Intent<'_>) -> Operate {
-    let operate = operate(intent);
-    Operate { context: operate.context.filter(|_| nested::observes(intent.operation)), ..operate }
 }
 
 /// Decodes an object, and lets the session observe it.
@@ -286,7 +258,7 @@ pub(super) fn written(response: ClientResponse) -> Result<Written, Error> {
 
 /// Returns the response to a write without a session.
 pub(super) fn minted(response: ClientResponse) -> Result<Written, Error> {
-    Ok(Written { at_least_once: true, ..written(response)? })
+    written(response).map(Written::without_session)
 }
 
 /// Sessions tried for one operation.

@@ -59,14 +59,6 @@ pub struct GiveUp {
     pub sent: bool,
 }
 
-impl GiveUp {
-    /// Returns whether the key had no capacity for the session.
-    #[must_use]
-    pub const fn is_crowded(&self) -> bool {
-        matches!(self.response, Some(RequestError::Crowded))
-    }
-}
-
 /// The attempts of one request, and the decision about the next one.
 #[derive(Clone, Debug)]
 pub struct Attempts {

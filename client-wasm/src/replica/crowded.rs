@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use shoal_client::nested::observes;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{OfflineTerms, OperateOnCopy};
+use shoal_protocol::client::{Fallback, OfflineTerms, OperateOnCopy};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
 
 use super::journal::Record;
@@ -19,6 +19,18 @@ use super::seen::Seen;
 use super::{EntryId, Replica};
 
 impl Replica {
+    /// Handles a refusal after which a bound entry is sent in another form. Returns whether it did.
+    pub(super) fn fall_back(&mut self, now: Instant, id: EntryId, refusal: &RequestError) -> bool {
+        let Some(entry) = self.outbox.entry(id).filter(|entry| entry.is_bound()) else { return false };
+        match Fallback::after(refusal, &entry.operation, self.delivery.may_have_happened(id)) {
+            // Without the session, a replica gives the value a date that wins.
+            Some(Fallback::WithoutSession | Fallback::DateAfter(_)) => self.crowded_out(now, id),
+            Some(Fallback::KeepDate) if self.delivery.waive_winning(id) => self.delivery.pause(now, id, Duration::ZERO),
+            Some(Fallback::KeepDate) | None => return false,
+        }
+        true
+    }
+
     /// Handles the refusal of a bound entry by a crowded key.
     pub(super) fn crowded_out(&mut self, now: Instant, id: EntryId) {
         let Some(place) = self.outbox.entry(id).map(|entry| entry.place.clone()) else { return };
@@ -61,7 +73,7 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     let is_offline = !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());
     // A read of a busy key is outdated at once, so the node reads instead.
     let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
-    let removes = !has_read && (observes(&entry.operation) || entry.operation.is_blind_put());
+    let removes = !has_read && (entry.operation.observes() || entry.operation.is_blind_put());
     if removes || is_offline {
         seen.merge(&entry.seen);
         seen.merge(&entry.acked);

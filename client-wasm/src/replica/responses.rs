@@ -83,11 +83,7 @@ impl Replica {
             }
             Err(error) if self.read_again(now, id, &error) => {}
             Err(error @ RequestError::QuotaExceeded { .. }) if !error.is_retryable() => self.over_quota(now, id),
-            Err(RequestError::Crowded) => self.crowded_out(now.instant, id),
-            // Without the session, a replica gives the value a date that wins.
-            Err(RequestError::Superseded { .. }) if self.outbox.entry(id).is_some_and(Entry::is_bound) => {
-                self.crowded_out(now.instant, id)
-            }
+            Err(error) if self.fall_back(now.instant, id, &error) => {}
             Err(error) => self.not_taken(now, id, error, out),
         }
     }

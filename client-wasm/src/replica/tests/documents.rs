@@ -152,6 +152,19 @@ fn a_superseded_patch_counts_once_also_if_an_earlier_attempt_was_stored() {
 }
 
 #[test]
+fn a_patch_that_may_be_stored_is_uncertain_if_its_date_stays_refused() {
+    let (mut server, mut browser, _) = holding(Conflict::Lww, "{}");
+    let id = write(&mut browser, vote("a"));
+    fail(&mut server, &mut browser, true, UNKNOWN);
+    for _ in 0..2 {
+        fail(&mut server, &mut browser, false, RequestError::Superseded { hlc: Hlc(u64::MAX) });
+    }
+    browser.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"a":true,"n":1}"#);
+    assert_eq!(browser.outcomes[&id], [Outcome::Durable, Outcome::GivenUp(Failure::Uncertain)]);
+}
+
+#[test]
 fn a_crowded_document_takes_whole_patches_and_a_delete_that_has_missed_a_vote() {
     let (mut server, mut browser, mut other) = holding(Conflict::DeleteWins, r#"{"a":{"x":1}}"#);
     server.limits.crowd_sessions_max = 1;

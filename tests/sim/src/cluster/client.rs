@@ -66,7 +66,7 @@ pub(super) struct BoundWrite {
 
 impl BoundWrite {
     fn request(&self) -> client::Write {
-        client::Write { can_fall_back: self.can_fall_back, ..self.bound.request() }
+        if self.can_fall_back { self.bound.request_with_fallback(true) } else { self.bound.request() }
     }
 }
 

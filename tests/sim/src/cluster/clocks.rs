@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use shoal_client::session::{Intent, Observed, Session};
+use shoal_client::session::{Intent, Observed};
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceSpec, Operate};
+use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
@@ -95,7 +95,7 @@ impl Sim {
         self.check_reset(&place(keyspace, COUNTER));
     }
 
-    /// Puts a number as a client does whose clock is wrong by `skew_ms`: in a session, and without it if the value would lose.
+    /// Puts a number as a client does whose clock is wrong by `skew_ms`.
     pub(super) fn put_blind(
         &mut self,
         node: usize,
@@ -103,25 +103,9 @@ impl Sim {
         number: u32,
         skew_ms: i64,
     ) -> Result<(), RequestError> {
-        const SILENCE: RequestError = RequestError::Unknown { acked: 0, needed: 1 };
-        self.admin.forget_session();
-        let mut session = Session::new(self.grant(node, WAIT).ok_or(SILENCE)??);
         let (operation, observed) = (put(number), &Observed::default());
         let intent = Intent { place, spec: &LWW, operation: &operation, observed, w: None, quorum: None };
-        let bound =
-            session.bind(client_clock(self.world.now, skew_ms), &intent).or(Err(RequestError::SessionExpired))?;
-
-        let mut send = |request| self.request(node, ClientRequest::Data(request), WAIT).ok_or(SILENCE)?.map(drop);
-        match send(DataRequest::Write(bound.request_with_fallback(true))) {
-            Err(RequestError::Superseded { .. }) => send(DataRequest::Operate(Operate {
-                place: place.clone(),
-                operation,
-                context: None,
-                w: None,
-                quorum: None,
-            })),
-            verdict => verdict,
-        }
+        self.write_as_visitor(node, &intent, skew_ms).map(drop)
     }
 
     fn check_reset(&mut self, place: &Place) {
@@ -152,6 +136,5 @@ const ERROR: Duration = Duration::from_secs(10 * 365 * 86_400);
 const LASTING: u32 = 0;
 const PUT_KEYS: [u32; 3] = [1, 2, 3];
 const COUNTER: u32 = 4;
-const WAIT: Duration = Duration::from_secs(2);
 /// Limit on the attempts to create the keyspace during faults.
 const TRIES_MAX: usize = 8;

@@ -1,14 +1,15 @@
 //! A crowd: visitors that each write once to the same key, in a session of their own.
 //!
 //! Shape: a quiet cluster of five nodes, which alternate as coordinators. So replicas both mint and bind for others. A
-//! visitor that the key refuses as crowded writes without its session, as the native client does.
+//! visitor that the key refuses as crowded writes without its session, by the code of the native client.
 
 use std::time::Duration;
 
-use shoal_client::nested::observes;
-use shoal_client::session::{Intent, Observed, Session};
+use shoal_client::retry::GiveUp;
+use shoal_client::session::{Intent, Observed, Session, Verdict};
+use shoal_client::write::{NextForm, next_form};
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceRequest, Operate};
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceRequest, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::WallTime;
@@ -60,26 +61,16 @@ impl Crowd {
     pub fn visit(&mut self, operation: &Operation) {
         self.visitors_count += 1;
         self.sim.world.prolong();
-        self.sim.leave_session();
-        let grant = self.sim.grant(0, PATIENCE).expect("a response").expect("a session");
         let mut observed = Observed::default();
-        if observes(operation) {
+        if operation.observes() {
             let Got { object, context, .. } = self.read();
             observed = Observed { object: Object::decode(&object).expect("an object"), contexts: vec![context] };
         }
 
         let place = self.place.clone();
         let intent = Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None };
-        let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
-        match self.request(DataRequest::Write(bound.request_with_fallback(true))) {
-            Ok(_) => self.exact_count += 1,
-            Err(error) => {
-                assert_eq!(error, RequestError::Crowded);
-                let context = observed.contexts.pop();
-                let operate = Operate { place, operation: operation.clone(), context, w: None, quorum: None };
-                self.request(DataRequest::Operate(operate)).expect("a crowded key takes writes without a session");
-            }
-        }
+        let written = self.sim.write_as_visitor(self.visitors_count % NODES_COUNT, &intent, 0);
+        self.exact_count += usize::from(!written.expect("a crowded key takes writes").at_least_once);
     }
 
     /// Reads the key.
@@ -105,6 +96,49 @@ impl Crowd {
     }
 }
 
+impl Sim {
+    /// Writes in a new session, as a native client whose clock is wrong by `skew_ms`. Each form is sent once.
+    pub(super) fn write_as_visitor(
+        &mut self,
+        node: usize,
+        intent: &Intent<'_>,
+        skew_ms: i64,
+    ) -> Result<Written, RequestError> {
+        self.leave_session();
+        let mut session = Session::new(self.grant(node, WAIT).ok_or(SILENCE)??);
+        let mut must_win = true;
+        loop {
+            let bound =
+                session.bind(client_clock(self.world.now, skew_ms), intent).or(Err(RequestError::SessionExpired))?;
+            let refusal = match self.send_form(node, DataRequest::Write(bound.request_with_fallback(must_win))) {
+                Err(error) if !error.may_have_happened() => error,
+                result => return result,
+            };
+            session.verdict(bound.dot, Verdict::Refused);
+
+            let why = GiveUp { may_have_happened: false, response: Some(refusal.clone()), sent: true };
+            let now = client_clock(self.world.now, skew_ms);
+            let next = next_form(intent, &why, |hlc| must_win && session.date_after(now, intent.place, hlc));
+            match next.ok_or(refusal)? {
+                NextForm::Rebound => must_win = false,
+                NextForm::Repeated => return self.send_form(node, DataRequest::Write(bound.request())),
+                NextForm::WithoutSession(operate) => {
+                    return self.send_form(node, DataRequest::Operate(*operate)).map(Written::without_session);
+                }
+            }
+        }
+    }
+
+    fn send_form(&mut self, node: usize, form: DataRequest) -> Result<Written, RequestError> {
+        let response = self.request(node, ClientRequest::Data(form), WAIT).ok_or(SILENCE)??;
+        let ClientResponse::Written(written) = response else { panic!("{response:?} to a write") };
+        Ok(written)
+    }
+}
+
+/// Stands for a response that did not arrive within `WAIT`.
+const SILENCE: RequestError = RequestError::Unknown { acked: 0, needed: 1 };
+const WAIT: Duration = Duration::from_secs(2);
 const NODES_COUNT: usize = 5;
 /// Longest time to wait for a condition.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,10 +1,10 @@
 //! The end of a client's operations: records the response in the history, and tells the session the verdict on bound
 //! operations.
 
-use shoal_client::nested::observes;
 use shoal_client::retry::GiveUp;
-use shoal_client::session::{Observed, Verdict};
-use shoal_protocol::client::{ClientResponse, Operate};
+use shoal_client::session::{self, Observed, Verdict};
+use shoal_client::write::{NextForm, next_form};
+use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
 use super::{BoundWrite, CLIENTS, Client, Intent, Memory, Task, place_text};
@@ -67,9 +67,12 @@ impl Client {
                 let text = || format!("{} of {:?}: {fate:?}, {why:?}", write.write, place_text(&write.bound));
                 world.trace_event(CLIENTS + self.index, "gives up", &[], text);
                 let hopeless = why.response.as_ref().is_some_and(|response| !response.is_retryable());
-                if why.is_crowded() {
-                    self.fall_back(world, history, &write);
-                } else if fate == Fate::Unknown && !hopeless {
+                if write.can_fall_back {
+                    self.fall_back(world, history, &write, why);
+                } else if why.response == Some(RequestError::Crowded) {
+                    world.find("honest responses", "a client that cannot fall back was told that its key is crowded");
+                }
+                if fate == Fate::Unknown && !hopeless {
                     self.unknown.push(*write);
                 }
             }
@@ -82,19 +85,23 @@ impl Client {
         }
     }
 
-    /// Sends an operation that a crowded key has refused again, without the session. The history has it as a second
+    /// Sends an operation again without the session, if the native client would. The history has it as a second
     /// write. So the oracle lets it count twice only if the outcome of the first one is unknown.
-    fn fall_back(&mut self, world: &mut World, history: &mut History, refused: &BoundWrite) {
-        let BoundWrite { key, bound, can_fall_back, .. } = refused;
-        if !can_fall_back {
-            world.find("honest responses", "a client that cannot fall back was told that its key is crowded");
-        }
+    fn fall_back(&mut self, world: &mut World, history: &mut History, refused: &BoundWrite, why: &GiveUp) {
+        let BoundWrite { key, bound, .. } = refused;
         let Write { operation, observed, fate, .. } = &history.keys[*key].writes[refused.write];
+        let read = Observed { object: observed.clone(), contexts: bound.contexts.clone() };
+        let (place, spec) = (&bound.place, &history.space_of(*key).spec);
+        let intent = session::Intent { place, spec, operation, observed: &read, w: bound.w, quorum: bound.quorum };
+        let operate = match next_form(&intent, why, |_| true) {
+            None => return,
+            Some(NextForm::WithoutSession(operate)) => operate,
+            Some(NextForm::Rebound | NextForm::Repeated) => {
+                return world.find("honest responses", "a write without a value was refused for its date");
+            }
+        };
         world.count(if *fate == Fate::Refused { "fallen back" } else { "fallen back after an unknown outcome" });
 
-        let context = bound.contexts.first().filter(|_| observes(operation)).cloned();
-        let place = bound.place.clone();
-        let operate = Box::new(Operate { place, operation: operation.clone(), context, w: bound.w, quorum: None });
         let second = Write { operation: operation.clone(), observed: observed.clone(), bound: None, fate: Fate::Open };
         let task = Task::Operate { key: *key, write: history.begin_write(*key, second), operate };
         let (op, running) = self.prepare(world, task, bound.grant.actor);
