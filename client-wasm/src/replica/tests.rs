@@ -1,9 +1,8 @@
-//! Tests of single rules of the replica. `model` checks them together in random histories.
+//! Tests of single rules of the replica. The simulator checks them together, against real nodes (docs/decisions/0103).
 
 mod browser;
 mod crowded;
 mod documents;
-mod model;
 mod offline;
 mod server;
 mod store;
@@ -190,7 +189,7 @@ fn a_removal_reaches_the_older_entry_of_a_node_that_missed_its_replacement() {
     let mut other = Browser::holding(start(), &keyspace(), &collection("notes"));
     other.write(&note(), element(1));
     other.settle(&mut server);
-    let (older, _) = server.told(0, &note());
+    let (older, _) = server.told(&note());
     other.write(&note(), element(1));
     other.settle(&mut server);
     browser.settle(&mut server);
@@ -286,7 +285,7 @@ fn a_lost_response_is_requested_again_and_counts_once() {
     browser.write(&note(), add(5));
     browser.store();
     let (_, write) = browser.flying[0].clone();
-    server.write(browser.now.wall, browser.connection.unwrap(), &write, None).unwrap();
+    server.write(browser.now.wall, browser.connection.unwrap(), &write).unwrap();
     browser.restart(true, 0);
     browser.write(&note(), add(1));
     browser.settle(&mut server);

@@ -5,11 +5,12 @@
 //! operations with unknown outcomes are repeated, and every key is read once from all replicas. The checkers
 //! compare the result with the responses that clients got.
 //! Shape: `world` has the nodes with their machines, disks and network. `client`, `workload` and `history` are the
-//! clients and their knowledge. `faults` causes faults. `ending` and `oracle` check the result.
+//! clients and their knowledge. `browsers` runs the browser client. `faults` causes faults. `ending` and `oracle` check the result.
 //! Invariants: one seeded generator, no clock, no thread; one seed gives one trace.
 //! Source: docs/design/README.md#failures.
 
 mod admin;
+pub mod browsers;
 mod client;
 mod clocks;
 mod conditional;
@@ -49,6 +50,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
 use self::admin::Admin;
+use self::browsers::{Backdrop, Browsers};
 use self::client::Client;
 use self::dice::Dice;
 use self::history::History;
@@ -111,6 +113,7 @@ pub fn run(seed: u64, options: Options) -> Report {
     Rule::break_only(options.mutant.and_then(Mutant::rule));
     let mut sim = Sim::new(seed, options);
     sim.play(options);
+    sim.check_browsers();
     let World { findings, trace, metrics, now, .. } = sim.world;
     Report {
         scenario: sim.scenario,
@@ -133,6 +136,7 @@ struct Sim {
     admin: Admin,
     watchers: Vec<Watcher>,
     watches: bool,
+    browsers: Option<Browsers>,
     /// Whether the nemesis causes faults now.
     is_stormy: bool,
     wrong_clocks: Option<clocks::WrongClocks>,
@@ -172,7 +176,18 @@ impl Sim {
         let history = History::default();
         let watchers = Vec::new();
         let watches = options.watches;
-        Self { scenario, world, history, clients, admin, watchers, watches, is_stormy: false, wrong_clocks: None }
+        Self {
+            scenario,
+            world,
+            history,
+            clients,
+            admin,
+            watchers,
+            watches,
+            browsers: None,
+            is_stormy: false,
+            wrong_clocks: None,
+        }
     }
 
     fn play(&mut self, options: Options) {
@@ -189,6 +204,9 @@ impl Sim {
 
         if self.watches {
             self.begin_watches();
+        }
+        if (options.mix || options.days) && !options.documents && !options.consistent && options.story.is_none() {
+            self.begin_browsers(if options.days { Backdrop::Days } else { Backdrop::Mix });
         }
         self.storm();
         for (at, act) in self.scenario.script.clone() {
@@ -241,6 +259,9 @@ impl Sim {
     fn calm(&mut self) {
         self.is_stormy = false;
         self.world.heal();
+        if let Some(browsers) = &mut self.browsers {
+            browsers.rest(&mut self.world, false);
+        }
     }
 
     fn run_for(&mut self, time: Duration) {
@@ -260,6 +281,16 @@ impl Sim {
         let world = &mut self.world;
         let history = &mut self.history;
         match outside {
+            Outside::Response { client, attempt, outcome } if client >= browsers::FIRST_CLIENT => {
+                if let Some(browsers) = &mut self.browsers {
+                    browsers.drive(world, client - browsers::FIRST_CLIENT, Some((attempt, *outcome)));
+                }
+            }
+            Outside::Wake(Wake::Browser(index)) => {
+                if let Some(browsers) = &mut self.browsers {
+                    browsers.drive(world, index, None);
+                }
+            }
             Outside::Response { client, attempt, outcome } if client > self.clients.len() => {
                 self.watchers[client - self.clients.len() - 1].on_response(world, attempt, *outcome);
             }

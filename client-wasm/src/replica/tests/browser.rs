@@ -21,8 +21,6 @@ pub(super) struct Browser {
     pub(super) witness: Option<Witness>,
     pub(super) connection: Option<SessionGrant>,
     pub(super) flying: VecDeque<(RequestId, DataRequest)>,
-    /// Requests on connections that have ended. They may still arrive.
-    pub(super) astray: Vec<(SessionGrant, DataRequest)>,
     watches: BTreeMap<Collection, Watch>,
     pub(super) outcomes: BTreeMap<WriteId, Vec<Outcome>>,
     pub(super) changed: BTreeSet<Place>,
@@ -46,7 +44,6 @@ impl Browser {
             witness: None,
             connection: None,
             flying: VecDeque::new(),
-            astray: Vec::new(),
             watches: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             changed: BTreeSet::new(),
@@ -87,9 +84,8 @@ impl Browser {
 
     /// Ends the connection without telling the replica.
     fn cut(&mut self) {
-        let grant = self.connection.take();
-        let flying = std::mem::take(&mut self.flying).into_iter().filter_map(|(_, write)| Some((grant?, write)));
-        self.astray.extend(flying);
+        self.connection = None;
+        self.flying.clear();
         self.watches.clear();
     }
 
@@ -172,15 +168,15 @@ impl Browser {
     /// Delivers the next request to the server. Returns whether there was one.
     pub(super) fn deliver(&mut self, server: &mut Server) -> bool {
         let Some((request, write)) = self.flying.pop_front() else { return false };
-        let response = server.serve(self.now.wall, self.connection.unwrap(), &write, None);
+        let response = server.serve(self.now.wall, self.connection.unwrap(), &write);
         self.give(Input::Response { request, response });
         true
     }
 
     /// Delivers the next message of a subscription. Returns whether there was one.
-    pub(super) fn hear(&mut self, server: &Server, node: usize) -> bool {
+    pub(super) fn hear(&mut self, server: &Server) -> bool {
         for (collection, watch) in &mut self.watches {
-            if let Some(input) = watch.next(server, collection, node) {
+            if let Some(input) = watch.next(server, collection) {
                 self.give(input);
                 return true;
             }
@@ -193,7 +189,7 @@ impl Browser {
         loop {
             self.connect(server);
             self.settle_store();
-            if self.deliver(server) || self.hear(server, 0) || self.connection.is_none() || self.commit.is_some() {
+            if self.deliver(server) || self.hear(server) || self.connection.is_none() || self.commit.is_some() {
                 continue;
             }
             let Some(deadline) = self.replica.next_deadline() else { return };
@@ -214,11 +210,11 @@ impl Watch {
     }
 
     /// Returns the next message. A changed key is sent in its current state.
-    fn next(&mut self, server: &Server, collection: &Collection, node: usize) -> Option<Input> {
+    fn next(&mut self, server: &Server, collection: &Collection) -> Option<Input> {
         while let Some(place) = server.feed.get(self.position) {
             self.position += 1;
             if Collection::of(place) == *collection {
-                let (object, context) = server.told(node, place);
+                let (object, context) = server.told(place);
                 let cursor = Some(Bytes::from(self.position.to_string()));
                 return Some(Input::Told(Told { cursor, ..Told::one(place, object.encode(), context, Day::NONE) }));
             }

@@ -38,8 +38,8 @@ fn a_click_on_a_crowded_counter_shows_once_whether_the_response_or_the_subscript
         assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
 
         let (request, body) = browser.flying.pop_front().unwrap();
-        let response = server.write(browser.now.wall, browser.connection.unwrap(), &body, None);
-        while is_subscription_first && browser.hear(&server, 0) {}
+        let response = server.write(browser.now.wall, browser.connection.unwrap(), &body);
+        while is_subscription_first && browser.hear(&server) {}
         assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
         browser.write(&note(), add(100));
         browser.give(Input::Response { request, response: response.map(ClientResponse::Written) });
@@ -59,7 +59,7 @@ fn a_write_without_a_session_survives_a_reload_and_counts_again_only_if_its_resp
         let write = browser.write(&note(), add(1));
         refuse(&mut server, &mut browser);
         if has_arrived {
-            server.write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1, None).unwrap();
+            server.write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1).unwrap();
         }
         browser.restart(false, 0);
         assert_eq!(browser.view(&note()), Ok(View::Counter(11)));

@@ -37,7 +37,7 @@ fn fail(server: &mut Server, browser: &mut Browser, is_stored: bool, error: Requ
     browser.settle_store();
     let (request, body) = browser.flying.pop_front().unwrap();
     if is_stored {
-        server.write(browser.now.wall, browser.connection.unwrap(), &body, None).unwrap();
+        server.write(browser.now.wall, browser.connection.unwrap(), &body).unwrap();
     }
     browser.give(Input::Response { request, response: Err(error) });
     browser.now.instant = browser.replica.next_deadline().unwrap_or(browser.now.instant);
@@ -91,7 +91,7 @@ fn writes_of_a_document_that_is_not_held_read_first_across_a_reload_at_any_momen
         write(&mut browser, whole_write(r#"{"n":1,"x":1}"#).unwrap());
         write(&mut browser, vote("a"));
         write(&mut browser, merge_patch(r#"{"x":null}"#).unwrap());
-        let (object, context) = server.told(0, &note());
+        let (object, context) = server.told(&note());
         browser.give(Input::Told(Told::one(&note(), object.encode(), context, Day::NONE)));
 
         for _ in 0..steps {
@@ -258,7 +258,7 @@ fn a_write_over_a_quota_outlives_a_reload_and_its_session_unless_another_attempt
         if is_repeated {
             browser.settle_store();
             let (_, body) = browser.flying.pop_front().unwrap();
-            server.write(browser.now.wall, browser.connection.unwrap(), &body, None).unwrap();
+            server.write(browser.now.wall, browser.connection.unwrap(), &body).unwrap();
         }
         browser.restart(true, 0);
         write(&mut browser, vote("b"));

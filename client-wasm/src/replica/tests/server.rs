@@ -1,7 +1,6 @@
-//! A simulated cluster: two nodes that hold every key, one list of changes, and the checks that a real node makes
-//! before it accepts a write.
+//! A node for tests of single rules, which decide when it gets each request. It has all keys and one list of changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -10,12 +9,12 @@ use shoal_protocol::client::{ClientResponse, DataRequest, Got, OperateOnCopy, Se
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{
-    Limits, Mint, Object, Operation, bind_offline, bind_seen, floors_known, merge, validate_concurrent,
+    Limits, Mint, Object, Operation, bind_offline, bind_seen, floors_known, validate_concurrent,
 };
 use shoal_protocol::time::{Day, WallTime};
 
 pub(super) struct Server {
-    nodes: [BTreeMap<Place, Object>; 2],
+    objects: BTreeMap<Place, Object>,
     /// The place of every change, in order.
     pub(super) feed: Vec<Place>,
     keys: ContextKeys,
@@ -28,7 +27,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new() -> Self {
         let keys = ContextKeys(vec![ContextKey { id: 1, key: [7; 32] }]);
-        Self { nodes: Default::default(), feed: Vec::new(), keys, granted: 0, known_from: 0, limits: Limits::default() }
+        Self { objects: BTreeMap::new(), feed: Vec::new(), keys, granted: 0, known_from: 0, limits: Limits::default() }
     }
 
     /// Responds to a hello with the session to use; `None` if the presented session is refused.
@@ -57,23 +56,20 @@ impl Server {
         wall: WallTime,
         grant: SessionGrant,
         request: &DataRequest,
-        only: Option<usize>,
     ) -> Result<ClientResponse, RequestError> {
         let DataRequest::Get(get) = request else {
-            return self.write(wall, grant, request, only).map(ClientResponse::Written);
+            return self.write(wall, grant, request).map(ClientResponse::Written);
         };
-        let object = self.object(&get.place);
-        let context = EncodedContext::seal(&self.keys, &get.place, object.context());
+        let (object, context) = self.told(&get.place);
         Ok(ClientResponse::Got(Got { object: object.encode(), context, replies: 2, weak: false, horizon: Day::NONE }))
     }
 
-    /// Stores a write at both nodes, or only at the node `only`.
+    /// Checks and stores a write.
     pub(super) fn write(
         &mut self,
         wall: WallTime,
         grant: SessionGrant,
         request: &DataRequest,
-        only: Option<usize>,
     ) -> Result<Written, RequestError> {
         if !self.accepts(wall, grant) {
             return Err(RequestError::SessionExpired);
@@ -96,9 +92,7 @@ impl Server {
                 | DataRequest::OperateOnCopy(OperateOnCopy { operation: Operation::Patch(_), .. })
         );
         validate_concurrent(&whole, &delta, &Limits::default(), wall, has_read)?;
-        for node in (0..2).filter(|node| only.is_none_or(|only| only == *node)) {
-            self.nodes[node].entry(place.clone()).or_default().merge_into(&delta);
-        }
+        self.objects.entry(place.clone()).or_default().merge_into(&delta);
         self.feed.push(place.clone());
         let context = EncodedContext::seal(&self.keys, place, delta.context());
         Ok(Written {
@@ -116,9 +110,7 @@ impl Server {
     pub(super) fn add_sessions(&mut self, place: &Place, count: usize) {
         let dots = (0..count as u64).map(|number| Dot { actor: Actor::session(20_000, 1_000 + number), n: 1 });
         let delta = Object::of_context(dots.collect());
-        for node in &mut self.nodes {
-            node.entry(place.clone()).or_default().merge_into(&delta);
-        }
+        self.objects.entry(place.clone()).or_default().merge_into(&delta);
         self.feed.push(place.clone());
     }
 
@@ -157,25 +149,14 @@ impl Server {
         presented
     }
 
-    /// Makes both nodes equal.
-    pub(super) fn repair(&mut self) {
-        for place in BTreeSet::from_iter(self.feed.clone()) {
-            let whole = self.object(&place);
-            self.nodes.iter_mut().for_each(|node| drop(node.insert(place.clone(), whole.clone())));
-            self.feed.push(place);
-        }
-    }
-
-    /// Returns one node's state of a key, with its sealed context.
-    pub(super) fn told(&self, node: usize, place: &Place) -> (Object, EncodedContext) {
-        let object = self.nodes[node].get(place).cloned().unwrap_or_default();
+    /// Returns the state of a key, with its sealed context.
+    pub(super) fn told(&self, place: &Place) -> (Object, EncodedContext) {
+        let object = self.object(place);
         let context = EncodedContext::seal(&self.keys, place, object.context());
         (object, context)
     }
 
     pub(super) fn object(&self, place: &Place) -> Object {
-        let [a, b] = &self.nodes;
-        let absent = Object::default();
-        merge(a.get(place).unwrap_or(&absent), b.get(place).unwrap_or(&absent))
+        self.objects.get(place).cloned().unwrap_or_default()
     }
 }

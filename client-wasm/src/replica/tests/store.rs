@@ -21,6 +21,26 @@ fn a_store_that_was_rolled_back_never_sends_again_what_it_may_have_sent() {
 }
 
 #[test]
+fn no_write_counts_twice_if_the_witness_is_lost_and_the_store_is_later_rolled_back() {
+    let clear = Operation::Patch(Patch::whole(Vec::new()).unwrap());
+    for back in 1..16 {
+        let (mut server, mut browser) = pair();
+        browser.write_on(&place("other", "a"), clear.clone(), Basis::Document(None));
+        browser.write_on(&note(), patch([("c", add(1)), ("s", element(1))]), Basis::Document(None));
+        browser.settle(&mut server);
+        let once = server.object(&note());
+
+        browser.witness = None;
+        browser.restart(true, 0);
+        browser.write_on(&place("other", "a"), clear.clone(), Basis::Document(None));
+        browser.settle(&mut server);
+        browser.restart(false, back);
+        browser.settle(&mut server);
+        assert_eq!(server.object(&note()), once, "{back} commits back");
+    }
+}
+
+#[test]
 fn a_copy_of_store_and_witness_ends_the_session_when_a_node_shows_its_dots() {
     let (mut server, mut browser) = pair();
     browser.write(&note(), element(1));

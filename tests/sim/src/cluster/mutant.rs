@@ -41,6 +41,10 @@ pub enum Mutant {
     LinksToBoth,
     /// An offline write replaces only what its device has seen.
     NothingOvertaken,
+    /// A browser loses its outbox when it reloads.
+    OutboxNotStored,
+    /// The watch of a browser reports no deleted keys.
+    DeletesNotWatched,
     /// The nodes break this rule.
     Breaks(Rule),
 }
@@ -58,7 +62,7 @@ impl Mutant {
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 17] = [
+    const OUTSIDE: [Self; 19] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -76,6 +80,8 @@ impl Mutant {
         Self::WriteUnderAnyView,
         Self::LinksToBoth,
         Self::NothingOvertaken,
+        Self::OutboxNotStored,
+        Self::DeletesNotWatched,
     ];
 }
 

@@ -244,7 +244,18 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mu
     let history = History::default();
     let admin = Admin::new(0);
     let (clients, watchers) = (Vec::new(), Vec::new());
-    Sim { scenario, world, history, clients, admin, watchers, watches: false, is_stormy: false, wrong_clocks: None }
+    Sim {
+        scenario,
+        world,
+        history,
+        clients,
+        admin,
+        watchers,
+        watches: false,
+        browsers: None,
+        is_stormy: false,
+        wrong_clocks: None,
+    }
 }
 
 /// The year of the Dynamo paper.

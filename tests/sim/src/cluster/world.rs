@@ -144,6 +144,8 @@ struct Letter {
 pub enum ClientMessage {
     /// Asks for a new session.
     Hello,
+    /// Asks to continue a session.
+    Resume(SessionGrant),
     /// Sends a request on the connection of a session.
     Call(SessionGrant, Box<ClientCall>),
 }
@@ -183,6 +185,8 @@ pub enum Wake {
     Operation(usize, u64),
     /// A watcher looks at the state of its request.
     Watcher(usize, u64),
+    /// A browser does what is due.
+    Browser(usize),
     /// The next random fault begins.
     Nemesis,
     /// A step of a fault.

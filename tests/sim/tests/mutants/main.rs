@@ -3,6 +3,7 @@
 //! A search cannot be sampled, so plain `cargo test` leaves this program out. `scripts/test` runs it.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "seeds are recorded in a file")]
 
+mod browsers;
 mod clocks;
 mod conditional;
 mod documents;

@@ -87,6 +87,13 @@ fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_worke
     cover(0..20, [1, 1, 4], options, &["indexed pages after a purge", "purged reads equal to the model"]);
 }
 
+/// All histories of days have browsers, so the lower tiers need no further ones.
+#[test]
+fn browsers_return_to_a_cluster_that_has_purged_what_they_missed() {
+    let events = ["browser absences", "browser watches restarted", "browser keys with a floor", "browser keys judged"];
+    tier::coverage(|| cover(100..140, [1, 1, 1], Options { days: true, ..MIX }, &events));
+}
+
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
@@ -223,6 +230,11 @@ const CHANGES: &[&str] = &[
     "acks of fallbacks",
     "hints refused",
     "equal without reads",
+    "browser acks",
+    "browser acks without a session",
+    "browser reloads",
+    "browser watches restarted",
+    "browser keys judged",
 ];
 /// Events that must happen in the histories of documents.
 const QUERIES: &[&str] = &[

@@ -8,6 +8,7 @@
 
 mod accidents;
 mod backups;
+mod browsers;
 mod clocks;
 mod conditional;
 mod crowds;

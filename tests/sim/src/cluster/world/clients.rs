@@ -88,9 +88,10 @@ impl World {
 
         let grant = match &message {
             ClientMessage::Hello => None,
-            ClientMessage::Call(grant, _) => Some(*grant),
+            ClientMessage::Resume(grant) | ClientMessage::Call(grant, _) => Some(*grant),
         };
-        let open = grant.and_then(|grant| process.clients.connection(client, grant.actor));
+        let is_hello = matches!(message, ClientMessage::Hello | ClientMessage::Resume(_));
+        let open = grant.filter(|_| !is_hello).and_then(|grant| process.clients.connection(client, grant.actor));
         let connection = if let Some(open) = open {
             open
         } else {
@@ -102,7 +103,7 @@ impl World {
                 features: Features::OWN,
             };
             match process.node.welcome(now, &hello, &principal) {
-                Ok(welcome) if grant.is_none() => {
+                Ok(welcome) if is_hello => {
                     return self.post(node, client, attempt, Outcome::Welcome(welcome));
                 }
                 Ok(welcome) => process.clients.open(client, welcome.session.actor),

@@ -349,6 +349,8 @@ impl World {
             | Mutant::WriteUnderAnyView
             | Mutant::LinksToBoth
             | Mutant::NothingOvertaken
+            | Mutant::OutboxNotStored
+            | Mutant::DeletesNotWatched
             | Mutant::Breaks(_) => None,
         }
     }

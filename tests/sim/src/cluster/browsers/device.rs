@@ -1,0 +1,294 @@
+//! A device: the host of a `Tab`. It has a database, a place for the witness and a connection, and performs the tab's actions.
+//!
+//! Faults: a commit fails, or is cut short by a reload; the database is rolled back; the witness is lost; a write is refused.
+//! Rule, on a quiet cluster: neither a commit nor the acknowledgement of a bound write changes what the page shows.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use shoal_client_wasm::replica::{Collection, Input, StoredRecord, Table, Witness};
+use shoal_client_wasm::tab::{Action, Tab};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
+use shoal_protocol::object::View;
+use shoal_protocol::time::{Instant, Now};
+
+use super::ledger::{Items, items, view};
+use super::link::BrowserLink;
+use super::{Backdrop, BrowserContext, FIRST_CLIENT};
+use crate::cluster::dice::Dice;
+use crate::cluster::mutant::Mutant;
+use crate::cluster::world::{Outcome, client_clock};
+
+#[derive(Debug)]
+pub(super) struct BrowserDevice {
+    pub(super) index: usize,
+    pub(super) dice: Dice,
+    /// Whether commits can fail and writes can be refused at random.
+    pub(super) has_faults: bool,
+    tab: Tab,
+    keyspace: KeyspaceInfo,
+    held: Vec<Collection>,
+    store: BrowserStore,
+    link: Option<BrowserLink>,
+}
+
+#[derive(Debug, Default)]
+struct BrowserStore {
+    /// The durable commits, in order.
+    commits: Vec<Vec<StoredRecord>>,
+    /// The commit that has begun, and when it ends.
+    running: Option<(Instant, Vec<StoredRecord>)>,
+    /// Whether a commit has begun, and neither it nor its repetition is durable.
+    is_behind: bool,
+    witness: Option<Witness>,
+}
+
+impl BrowserDevice {
+    /// Opens a page with an empty store.
+    pub(super) fn open(
+        cx: &mut BrowserContext<'_>,
+        index: usize,
+        keyspace: KeyspaceInfo,
+        held: Vec<Collection>,
+        mut dice: Dice,
+    ) -> Self {
+        let tab = Tab::load(Vec::new(), None, dice.number(), &mut Vec::new()).expect("an empty store can be loaded");
+        let mut device =
+            Self { index, dice, has_faults: true, tab, keyspace, held, store: BrowserStore::default(), link: None };
+        device.hold(cx);
+        device
+    }
+
+    pub(super) const fn is_linked(&self) -> bool {
+        self.link.is_some()
+    }
+
+    /// Returns whether the tab is connected, and has reported the outcomes of all writes.
+    pub(super) fn is_idle(&self) -> bool {
+        self.tab.is_connected() && self.tab.replica().pending_count() == 0 && !self.store.is_behind
+    }
+
+    pub(super) fn holds(&self, place: &Place) -> bool {
+        self.held.contains(&Collection::of(place))
+    }
+
+    /// Returns what the page shows of a key; `None` if that is not available offline.
+    pub(super) fn view(&self, place: &Place) -> Option<View> {
+        self.tab.replica().read(place).ok().map(|reading| view(&reading.object))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let commit = self.store.running.as_ref().map(|(at, _)| *at);
+        [commit, self.link.as_ref().and_then(BrowserLink::next_deadline), self.tab.next_deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Does all that is due.
+    pub(super) fn tick(&mut self, cx: &mut BrowserContext<'_>) {
+        let time = cx.world.now;
+        if let Some((_, records)) = self.store.running.take_if(|(at, _)| *at <= time) {
+            self.store.is_behind = self.has_faults && self.dice.permille(3);
+            let input = if self.store.is_behind {
+                cx.world.count("browser commits failed");
+                Input::CommitFailed
+            } else {
+                self.store.commits.push(records);
+                Input::Committed
+            };
+            self.act_unseen(cx, "a commit", |tab, now, out| tab.handle(now, input, out));
+        }
+        if self.link.as_ref().and_then(BrowserLink::next_deadline).is_some_and(|at| at <= time) {
+            self.disconnect(cx);
+        }
+        if self.tab.next_deadline().is_some_and(|at| at <= time) {
+            self.act(cx, |tab, now, out| tab.handle(now, Input::Tick, out));
+        }
+    }
+
+    pub(super) fn connect(&mut self, cx: &mut BrowserContext<'_>) {
+        let node = self.dice.index(cx.world.nodes());
+        self.link = Some(BrowserLink::new(cx.world.now, FIRST_CLIENT + self.index, node));
+        self.act(cx, |tab, now, out| tab.opened(now, None, out));
+    }
+
+    pub(super) fn disconnect(&mut self, cx: &mut BrowserContext<'_>) {
+        self.close_link(cx);
+        self.act(cx, Tab::closed);
+    }
+
+    pub(super) fn on_response(&mut self, cx: &mut BrowserContext<'_>, attempt: u64, outcome: Outcome) {
+        let Some(link) = self.link.as_mut().filter(|link| link.awaits(attempt)) else { return };
+        // Only the response to a write without a session has a delta. It lets the changes of others show again.
+        let is_exact_ack =
+            matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
+        let Some(frame) = link.receive(cx.world, attempt, outcome) else { return self.disconnect(cx) };
+        if is_exact_ack {
+            self.act_unseen(cx, "an acknowledgement", |tab, now, out| tab.received(now, &frame, out));
+        } else {
+            self.act(cx, |tab, now, out| tab.received(now, &frame, out));
+        }
+    }
+
+    /// Makes a random write, based on what the page shows.
+    pub(super) fn write(&mut self, cx: &mut BrowserContext<'_>) {
+        let key = self.dice.index(cx.ledger.keys_count());
+        let shown = self.view(cx.ledger.place(key));
+        let Some(write) = cx.ledger.draw_write(&mut self.dice, self.index, key, shown.as_ref()) else { return };
+        self.trace(cx, "writes", || format!("{write:?} on {shown:?}"));
+        self.act(cx, |tab, now, out| tab.write(now, write, out));
+    }
+
+    /// Checks what the page shows of each key.
+    pub(super) fn read(&self, cx: &mut BrowserContext<'_>) {
+        for key in 0..cx.ledger.keys_count() {
+            if let Some(shown) = self.view(cx.ledger.place(key))
+                && let Err(fault) = cx.ledger.check_copy(key, &shown)
+            {
+                cx.world.find("browsers", format!("in browser {}, {fault}", self.index));
+            }
+        }
+    }
+
+    /// Closes the page at once, and opens it again. A running commit may have become durable.
+    pub(super) fn reload(&mut self, cx: &mut BrowserContext<'_>) {
+        cx.world.count("browser reloads");
+        self.close_link(cx);
+        if let Some((_, records)) = self.store.running.take()
+            && self.dice.percent(50)
+        {
+            self.store.commits.push(records);
+        }
+        self.store.is_behind = false;
+        self.trace(cx, "reloads", || format!("{} commits, {:?}", self.store.commits.len(), self.store.witness));
+
+        let mut latest = BTreeMap::new();
+        for record in self.store.commits.iter().flatten() {
+            if record.table != Table::Outbox || cx.world.mutant != Some(Mutant::OutboxNotStored) {
+                latest.insert((record.table, &record.key), record);
+            }
+        }
+        let records: Vec<StoredRecord> =
+            latest.into_values().filter(|record| record.value.is_some()).cloned().collect();
+        let mut actions = Vec::new();
+        self.tab =
+            Tab::load(records, self.store.witness, self.dice.number(), &mut actions).expect("a tab can load its store");
+        self.perform(cx, actions);
+        self.hold(cx);
+    }
+
+    /// Reloads from an earlier state of the database. Without a witness, no replica could notice that.
+    pub(super) fn roll_back(&mut self, cx: &mut BrowserContext<'_>) {
+        if self.store.witness.is_some() {
+            cx.world.count("browser stores rolled back");
+            let kept_count = self.store.commits.len().saturating_sub(1 + self.dice.index(11));
+            self.store.commits.truncate(kept_count);
+            self.store.running = None;
+            cx.ledger.roll_back(self.index);
+            self.reload(cx);
+        }
+    }
+
+    /// Reloads without the witness, if the database is up to date.
+    pub(super) fn lose_witness(&mut self, cx: &mut BrowserContext<'_>) {
+        if !self.store.is_behind {
+            cx.world.count("browser witnesses lost");
+            self.store.witness = None;
+            self.reload(cx);
+        }
+    }
+
+    /// Names the keyspace and the collections, as a page does whenever it is opened.
+    fn hold(&mut self, cx: &mut BrowserContext<'_>) {
+        let keyspace = Input::Keyspace(self.keyspace.clone());
+        for input in [keyspace].into_iter().chain(self.held.clone().into_iter().map(Input::Hold)) {
+            self.act(cx, |tab, now, out| tab.handle(now, input, out));
+        }
+    }
+
+    fn close_link(&mut self, cx: &mut BrowserContext<'_>) {
+        if let Some(link) = self.link.take() {
+            self.trace(cx, "disconnects", String::new);
+            link.close(cx.world);
+        }
+    }
+
+    /// Tells the tab of an event, and performs its actions.
+    fn act(&mut self, cx: &mut BrowserContext<'_>, event: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) {
+        let mut actions = Vec::new();
+        event(&mut self.tab, client_clock(cx.world.now, 0), &mut actions);
+        self.perform(cx, actions);
+    }
+
+    /// Does the same for an event that must not change what the page shows.
+    fn act_unseen(
+        &mut self,
+        cx: &mut BrowserContext<'_>,
+        what: &str,
+        event: impl FnOnce(&mut Tab, Now, &mut Vec<Action>),
+    ) {
+        if cx.ledger.backdrop != Backdrop::Quiet {
+            return self.act(cx, event);
+        }
+        let (before, mut actions) = (self.shown_items(cx), Vec::new());
+        event(&mut self.tab, client_clock(cx.world.now, 0), &mut actions);
+        let after = self.shown_items(cx);
+        if before != after {
+            cx.world.find(
+                "browsers",
+                format!("{what} has changed the items of browser {} from {before:x?} to {after:x?}", self.index),
+            );
+        }
+        self.perform(cx, actions);
+        self.read(cx);
+    }
+
+    fn shown_items(&self, cx: &BrowserContext<'_>) -> Vec<Option<Items>> {
+        (0..cx.ledger.keys_count()).map(|key| self.view(cx.ledger.place(key)).as_ref().map(items)).collect()
+    }
+
+    fn perform(&mut self, cx: &mut BrowserContext<'_>, actions: Vec<Action>) {
+        let (now, mut actions) = (client_clock(cx.world.now, 0), VecDeque::from(actions));
+        while let Some(action) = actions.pop_front() {
+            let mut further = Vec::new();
+            match action {
+                Action::Commit(records) => {
+                    let end = now.instant + self.dice.millis((0, 3));
+                    assert!(self.store.running.replace((end, records)).is_none(), "two commits at once");
+                    self.store.is_behind = true;
+                }
+                Action::Keep(witness) => self.store.witness = Some(witness),
+                Action::Send(frame) => {
+                    let refuses = self.has_faults && self.dice.percent(3);
+                    if let Some(link) = &mut self.link
+                        && let Some(refusal) = link.send(cx.world, &frame, refuses)
+                    {
+                        self.tab.received(now, &refusal, &mut further);
+                    }
+                }
+                Action::HangUp(_) => self.close_link(cx),
+                Action::CheckToken(number) => self.tab.confirm_refusal(now, number, &mut further),
+                Action::Resolved { write, outcome } => {
+                    self.trace(cx, "resolves", || format!("{write:?}: {outcome:?}"));
+                    cx.world.count(cx.ledger.resolve(write, &outcome));
+                }
+                Action::Welcomed(_)
+                | Action::Changed(_)
+                | Action::PageChanged(_)
+                | Action::CollectionChanged(_)
+                | Action::Subscription(..)
+                | Action::Delayed(_)
+                | Action::Responded { .. } => {}
+            }
+            actions.extend(further);
+        }
+        for given_up in self.tab.replica().given_up() {
+            cx.ledger.note_listed(&given_up);
+        }
+    }
+
+    fn trace(&self, cx: &mut BrowserContext<'_>, kind: &str, text: impl FnOnce() -> String) {
+        cx.world.trace_event(FIRST_CLIENT + self.index, kind, &[], text);
+    }
+}
