@@ -89,13 +89,11 @@ impl Held {
         self.pages.get(place).map(|(_, proofs)| proofs.last() != Some(&UNTOLD))
     }
 
-    /// Returns the keys of a collection whose state a node has sent.
-    pub(super) fn told_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
+    /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
+    pub(super) fn held_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
-        self.pages.each_row(collection, |[key, _, proofs]| {
-            if proofs.last() != Some(&UNTOLD) {
-                keys.insert(Bytes::copy_from_slice(key));
-            }
+        self.pages.each_row(collection, |[key, ..]| {
+            keys.insert(Bytes::copy_from_slice(key));
         });
         keys
     }

@@ -80,10 +80,10 @@ impl Replica {
         self.held.is_complete(collection)
     }
 
-    /// Returns the keys of a collection whose state a node has sent.
+    /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
     #[must_use]
-    pub fn told_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
-        self.held.told_keys(collection)
+    pub fn held_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
+        self.held.held_keys(collection)
     }
 
     /// Returns the keyspaces that were looked up.

@@ -51,7 +51,7 @@ impl Tab {
         let kept = cursor.and_then(|cursor| codec::decode::<Watching>(&cursor).ok());
         // Only held keys can turn out to be gone. If none are held, the first transmission can be interrupted and
         // continue from its cursor.
-        let held = || Some(self.replica.told_keys(&collection)).filter(|held| !held.is_empty());
+        let held = || Some(self.replica.held_keys(&collection)).filter(|held| !held.is_empty());
         let unnamed = if kept.is_none() { held() } else { None };
         let watching = kept.unwrap_or_else(|| Watching::new(place, true));
         self.unsubscribe(&collection);
@@ -142,7 +142,7 @@ impl Tab {
         match end {
             Some(WatchEvent::CaughtUp) => self.caught_up(now, collection, out),
             Some(WatchEvent::Restarted) => {
-                let unnamed = Some(self.replica.told_keys(collection));
+                let unnamed = Some(self.replica.held_keys(collection));
                 if let Some(subscription) = self.subscription(collection) {
                     subscription.unnamed = unnamed;
                 }

@@ -1,5 +1,6 @@
 //! Tests of a tab; the test plays the node, frame by frame.
 
+mod listing;
 mod tokens;
 
 use bytes::BytesMut;
