@@ -19,13 +19,6 @@ pub fn wrap(path: &[String], operation: Operation) -> Operation {
     })
 }
 
-/// Returns whether the effect of an operation depends on the current state, so that the key must be read
-/// first.
-#[must_use]
-pub fn observes(operation: &Operation) -> bool {
-    operation.observes()
-}
-
 /// Returns the content at the end of `path`: several views if concurrent writes used different types.
 ///
 /// # Errors
