@@ -253,7 +253,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mu
         admin,
         watchers,
         watches: false,
-        is_stormy: false,
+        browsers: None, is_stormy: false,
         wrong_clocks: None,
     }
 }
