@@ -26,5 +26,5 @@ mod suspicion;
 pub use config::{GossipConfig, GossipTicks, Lifeguard, SuspicionConfig};
 pub use gossip::{Dropped, Gossip};
 pub use input::Input;
-pub use member::{Liveness, Member, StoreLease};
+pub use member::{Liveness, Member};
 pub use output::Output;

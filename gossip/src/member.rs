@@ -3,7 +3,7 @@
 pub(crate) use shoal_protocol::member::{
     ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Presence, STORES_COUNT_MAX, TEXT_BYTES_MAX,
 };
-pub use shoal_protocol::member::{Liveness, Member, StoreLease};
+pub use shoal_protocol::member::{Liveness, Member};
 
 #[cfg(test)]
 pub(crate) mod tests {
@@ -21,7 +21,7 @@ pub(crate) mod tests {
             advertise_peer: vec![format!("n{node}:7400")],
             advertise_client: vec![format!("n{node}:7400")],
             version: "0.3.0".into(),
-            stores: vec![StoreLease { incarnation: Actor(node), lease_end: 65_536 }],
+            stores: vec![Actor(node)],
             boot_nonce: 1,
             layouts: vec![LayoutId(7)],
             presence: Presence::Parting,

@@ -20,7 +20,7 @@ use shoal_protocol::time::Instant;
 use crate::config::GossipConfig;
 use crate::gossip::Gossip;
 use crate::input::Input;
-use crate::member::{Liveness, Member, Presence, StoreLease};
+use crate::member::{Liveness, Member, Presence};
 use crate::output::Output;
 
 pub use network::{Network, Seen, Traffic};
@@ -117,7 +117,7 @@ pub fn member(node: NodeId, boot_nonce: u64) -> Member {
         advertise_peer: vec![address(7400)],
         advertise_client: vec![address(7401)],
         version: "0.3.0".into(),
-        stores: (0..4).map(|store| StoreLease { incarnation: Actor(node.0 << 8 | store), lease_end: 65_536 }).collect(),
+        stores: (0..4).map(|store| Actor(node.0 << 8 | store)).collect(),
         boot_nonce,
         layouts: vec![LayoutId(7)],
         presence: Presence::Stays,

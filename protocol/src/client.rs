@@ -437,6 +437,8 @@ pub struct Status {
     pub layout: Option<LayoutId>,
     /// Whether the node serves data requests, or why not.
     pub serving: Result<(), String>,
+    /// Whether it serves at least weak and sloppy requests, as after a start without a majority.
+    pub serves_relaxed: bool,
     /// The node's view of each member, itself included.
     pub members: Vec<MemberStatus>,
     /// Warnings: names of resources near their limit, or without one.

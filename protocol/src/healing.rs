@@ -182,7 +182,7 @@ pub struct Explanation {
     pub replicas: Vec<ReplicaView>,
     /// Writes of the key that are kept for a holder.
     pub hints: Vec<HintView>,
-    /// Stores known to the responding node, with the names of their nodes, to tell which node minted a dot.
+    /// The actors of the running processes, with the names of their nodes, to tell which node minted a dot.
     pub stores: Vec<(Actor, String)>,
 }
 

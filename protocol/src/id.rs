@@ -227,10 +227,16 @@ impl Actor {
         Self((last_day.0 as u64 & 0x7fff) << Self::DAY_SHIFT | self.0 & 0xffff_ffff_ff00 | Self::DATED)
     }
 
-    /// Returns whether this actor is `incarnation`, or one under which it has written.
+    /// Returns the actor that takes the place of this one after `losses_count` losses of rows.
     #[must_use]
-    pub const fn is_of(self, incarnation: Self) -> bool {
-        self.0 == incarnation.0 || self.0 == incarnation.until(Day(self.day_bits())).0
+    pub const fn after_losses(self, losses_count: u64) -> Self {
+        Self(self.0 ^ (losses_count << u8::BITS))
+    }
+
+    /// Returns whether this actor is `process`, or probably one that `after_losses` and `until` have made of it.
+    #[must_use]
+    pub const fn is_of(self, process: Self) -> bool {
+        self.0 == process.0 || (self.0 ^ process.until(Day(self.day_bits())).0) & !0xff_ff00 == 0
     }
 
     /// Returns the last day on which writes of this actor are accepted. An actor that names no day ends on day 1.
@@ -383,6 +389,7 @@ mod tests {
         assert_eq!(Actor::session(20_777, 1).last_day(), Day(20_784));
         assert_eq!([dated, Actor::sum(Day(3), Day(9)), store].map(Actor::last_day), [Day(20_777), Day(9), Day(1)]);
         assert!(dated.is_of(store) && !dated.is_of(Actor::incarnation(1)) && !dated.is_session());
+        assert!(store.after_losses(3).until(Day(9)).is_of(store));
         assert!(store.has_ended_by(Day(1)) && !store.has_ended_by(Day::NONE));
     }
 }

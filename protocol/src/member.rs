@@ -27,8 +27,8 @@ pub struct Member {
     pub advertise_client: Vec<String>,
     /// Software version.
     pub version: String,
-    /// Its stores, the home store first.
-    pub stores: Vec<StoreLease>,
+    /// The incarnations of its stores, the home store first.
+    pub stores: Vec<Actor>,
     /// Random number of this start of the process. Two live processes of one node mean that the data
     /// directory was copied.
     pub boot_nonce: u64,
@@ -50,15 +50,6 @@ pub enum Presence {
     Parting,
     /// The member has handed over everything and can be stopped.
     Parted,
-}
-
-/// A store with the end of its dot lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoreLease {
-    /// The store's current incarnation.
-    pub incarnation: Actor,
-    /// End of the dot lease: no higher dot was ever minted.
-    pub lease_end: u64,
 }
 
 /// State of a member as another node sees it (SWIM §4.2).
@@ -90,7 +81,7 @@ impl Member {
     /// known yet.
     #[must_use]
     pub fn incarnation(&self) -> Option<Actor> {
-        self.stores.first().map(|store| store.incarnation)
+        self.stores.first().copied()
     }
 
     /// Cuts texts and lists to their limits and removes control characters.
@@ -122,7 +113,7 @@ pub const ADDRESSES_COUNT_MAX: usize = 16;
 pub const ADDRESS_BYTES_MAX: usize = 261;
 /// Most stores of a node.
 pub const STORES_COUNT_MAX: usize = 16;
-/// Most earlier processes listed when a node asks others to confirm its leases.
+/// Most earlier processes listed when a node asks others to confirm its data directory.
 pub const EARLIER_MAX: usize = 256;
 /// Layouts named; more than can be active at once (docs/design/layouts.md#publishing-a-layout).
 pub const LAYOUTS_COUNT_MAX: usize = 8;
@@ -140,7 +131,7 @@ mod tests {
             advertise_peer: vec!["n1:7400".into()],
             advertise_client: vec!["n1:7400".into()],
             version: "0.3.0".into(),
-            stores: vec![StoreLease { incarnation: Actor(5), lease_end: 65_536 }],
+            stores: vec![Actor(5)],
             boot_nonce: 1,
             layouts: Vec::new(),
             presence: Presence::Stays,

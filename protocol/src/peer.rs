@@ -28,7 +28,7 @@ use crate::id::{
 };
 use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::layout::StoreMark;
-use crate::member::{Member, StoreLease};
+use crate::member::Member;
 use crate::object::{Digest, Footprint, Operation};
 use crate::quota::{SubtreeBytes, UsageRequest};
 use crate::repair::{RepairRequest, RepairResponse};
@@ -78,6 +78,10 @@ pub struct PeerCall {
     /// The client that the request is made for; `None` for a node's own work (docs/design/admission.md).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Tenant>,
+    /// Whether a node may serve the request before its data directory is confirmed
+    /// (docs/design/membership.md#starting-without-a-majority). Set only with a `tenant`, because fields have no names on the wire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_relaxed: bool,
     /// Whether the request must stay behind an earlier write on the bulk stream. This field is not sent.
     #[serde(skip)]
     pub follows_bulk: bool,
@@ -88,7 +92,7 @@ impl PeerCall {
     #[must_use]
     pub fn new(left: Duration, view: Option<ViewId>, request: PeerRequest) -> Self {
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        Self { deadline_ms, view, horizon: Day::NONE, request, tenant: None, follows_bulk: false }
+        Self { deadline_ms, view, horizon: Day::NONE, request, tenant: None, is_relaxed: false, follows_bulk: false }
     }
 }
 
@@ -150,7 +154,7 @@ pub enum ReplicaRequest {
         /// As in `client::Write`.
         has_read: bool,
     },
-    /// Mint an operation under the receiver's store incarnation. Response: `Minted` once it is synced, or
+    /// Mint an operation under an actor of the receiver's process. Response: `Minted` once it is synced, or
     /// `Refused`. It must not be repeated, so only the node's own coordinator sends it.
     Mint {
         /// The object.
@@ -328,22 +332,16 @@ pub enum NodeRequest {
         /// The sender's cluster metadata.
         state: Bytes,
     },
-    /// Asks whether the sender may mint dots up to the ends of these leases. Response: `Leases`, with the latest
-    /// lease that the receiver has seen of each store. The receiver first stores the leases in the request durably,
-    /// so a later process with a copy of the same directory gets them as the response
-    /// (docs/design/data-model.md#actors).
+    /// Asks whether the sender's data directory is the latest state of its stores. Response: `Leases`, once the
+    /// receiver has noted the sender's process durably (docs/design/membership.md#the-directory-check).
     ConfirmLeases {
-        /// The sender's stores, with the ends of their leases.
-        stores: Vec<StoreLease>,
+        /// The incarnations of the sender's stores.
+        stores: Vec<Actor>,
         /// Boot nonce of the sender's process.
         boot_nonce: u64,
-        /// Boot nonces of the earlier processes on the sender's data directory, the latest last; at most
-        /// `EARLIER_MAX`. If the receiver has seen another process of this node, the directory is an older
-        /// copy.
-        earlier: Vec<u64>,
-        /// Ends of the change feeds of the sender's stores, by store number. If the receiver has an
-        /// acknowledgement with a higher lsn, the directory is an older copy.
-        held: Vec<Lsn>,
+        /// The earlier processes on the sender's data directory, the latest last; at most `EARLIER_MAX`. If the
+        /// receiver has seen another process of these stores, or a later ack, the directory is an older copy.
+        earlier: Vec<EarlierProcess>,
     },
     /// Deliver pending handoffs to a primary. Response: `HandoffNoted`, before anything is durable.
     NoteHandoff {
@@ -448,7 +446,7 @@ pub enum PeerResponse {
         /// Canonical bytes.
         state: Bytes,
     },
-    /// For each store in the request, the latest lease that this node has seen. It is durable here.
+    /// For each store in the request, the latest process that this node has seen. The note is durable here.
     Leases {
         /// In the order of the request.
         seen: Vec<LeaseSeen>,
@@ -536,11 +534,20 @@ impl PeerResponse {
     }
 }
 
-/// The highest lease of a store that a node has seen, and the process that had it.
+/// A process that has used a data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierProcess {
+    /// Its boot nonce.
+    pub boot_nonce: u64,
+    /// The last synced lsn of each store when the next process started, by store number.
+    pub held: Vec<Lsn>,
+}
+
+/// The latest process of a store that a node has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseSeen {
-    /// The store with the end of its lease.
-    pub store: StoreLease,
+    /// The store's incarnation.
+    pub store: Actor,
     /// Boot nonce of that process.
     pub boot_nonce: u64,
 }

@@ -10,7 +10,6 @@ use shoal_protocol::id::{Actor, LayoutId};
 
 use super::*;
 use crate::claim::{Claim, Version};
-use crate::member::StoreLease;
 use crate::message::{BYTES_MAX, DescriptionBytes};
 use crate::simulation::{Effect, Network, Seen, feed, gossip, member};
 
@@ -127,7 +126,7 @@ fn a_changed_description_reaches_every_member() {
 #[test]
 fn a_description_too_large_for_a_datagram_is_requested() {
     let mut network = network(5);
-    let stores = (0..16).map(|n| StoreLease { incarnation: Actor(n), lease_end: n }).collect();
+    let stores = (0..16).map(Actor).collect();
     let addresses = (0..8).map(|n| format!("{n}{}:7400", "x".repeat(250))).collect();
     let large = Member { stores, advertise_peer: addresses, ..member(NodeId(2), 0) };
     tell(&mut network, 2, Input::Describe(large.clone()));

@@ -11,8 +11,7 @@ use shoal_protocol::id::{Actor, LayoutId, NodeId};
 use super::{Malformed, Reader};
 use crate::claim::Version;
 use crate::member::{
-    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, Presence, STORES_COUNT_MAX, StoreLease,
-    TEXT_BYTES_MAX,
+    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, Presence, STORES_COUNT_MAX, TEXT_BYTES_MAX,
 };
 
 /// An encoded description within its limits, with its digest.
@@ -37,8 +36,7 @@ impl DescriptionBytes {
 
         out.put_u8(member.stores.len() as u8);
         for store in &member.stores {
-            out.put_u64(store.incarnation.0);
-            out.put_u64(store.lease_end);
+            out.put_u64(store.0);
         }
         out.put_u8(member.layouts.len() as u8);
         member.layouts.iter().for_each(|layout| out.put_u64(layout.0));
@@ -104,9 +102,7 @@ impl Description {
             weight: reader.u32()?,
             advertise_peer: list(&mut reader, ADDRESSES_COUNT_MAX, address)?,
             advertise_client: list(&mut reader, ADDRESSES_COUNT_MAX, address)?,
-            stores: list(&mut reader, STORES_COUNT_MAX, |reader| {
-                Ok(StoreLease { incarnation: Actor(reader.u64()?), lease_end: reader.u64()? })
-            })?,
+            stores: list(&mut reader, STORES_COUNT_MAX, |reader| Ok(Actor(reader.u64()?)))?,
             boot_nonce: version.boot_nonce,
             layouts: list(&mut reader, LAYOUTS_COUNT_MAX, |reader| Ok(LayoutId(reader.u64()?)))?,
             presence: presence(&mut reader)?,

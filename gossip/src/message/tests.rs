@@ -5,7 +5,7 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, LayoutId};
 
 use super::*;
-use crate::member::{Member, Presence, StoreLease};
+use crate::member::{Member, Presence};
 
 fn version() -> impl Strategy<Value = Version> {
     let incarnation = prop_oneof![0..300u64, 0..=INCARNATION_MAX];
@@ -47,13 +47,13 @@ prop_compose! {
         weight in any::<u32>(),
         peers in prop::collection::vec(".{0,310}", 0..10),
         clients in prop::collection::vec("[a-z:0-9]{0,20}", 0..3),
-        stores in prop::collection::vec((any::<u64>(), any::<u64>()), 0..20),
+        stores in prop::collection::vec(any::<u64>(), 0..20),
         layouts in prop::collection::vec(any::<u64>(), 0..10),
         presence in prop::sample::select(vec![Presence::Stays, Presence::Parting, Presence::Parted]),
         features in any::<u64>().prop_map(Features),
     ) -> Member {
         let [name, zone, version] = texts;
-        let stores = stores.into_iter().map(|(i, lease_end)| StoreLease { incarnation: Actor(i), lease_end }).collect();
+        let stores = stores.into_iter().map(Actor).collect();
         let layouts = layouts.into_iter().map(LayoutId).collect();
         Member {
             node: NodeId(7), name, zone, weight, advertise_peer: peers, advertise_client: clients, version, stores,

@@ -402,9 +402,11 @@ impl<T: Copy> Coordinator<T> {
 
         // Send what the operation has asked for.
         let (now, tenant) = (around.now.instant, Some(entry.reservation.account().tenant()));
-        for (OutgoingRequest { to, request_id, deadline, request, horizon, .. }, is_awaited) in requests.drain(..) {
+        for (outgoing, is_awaited) in requests.drain(..) {
+            let OutgoingRequest { to, request_id, horizon, .. } = outgoing;
+            let request = &outgoing.request;
             if is_awaited {
-                let waits_for_changes = matches!(&request, ReplicaRequest::Watch(watch) if watch.waits_for_changes());
+                let waits_for_changes = matches!(request, ReplicaRequest::Watch(watch) if watch.waits_for_changes());
                 self.in_flight.insert(request_id, InFlightRequest { op: id, to, at: now, horizon, waits_for_changes });
                 if entry.request_ids.len() == entry.request_ids.capacity() {
                     entry.request_ids.retain(|earlier| self.in_flight.get(earlier).is_some());
@@ -413,9 +415,8 @@ impl<T: Copy> Coordinator<T> {
                 entry.request_ids.push(request_id);
             }
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
-            let (caller, follows_bulk) = (entry.caller, false);
-            let outgoing =
-                OutgoingRequest { to, request_id, deadline, request, partition, tenant, follows_bulk, horizon, caller };
+            let is_relaxed = entry.op.is_relaxed();
+            let outgoing = OutgoingRequest { partition, tenant, is_relaxed, ..outgoing.with_caller(entry.caller) };
             if to == around.me {
                 self.unsent.push_back(outgoing);
             } else if !self.flow.sheds(&outgoing) {

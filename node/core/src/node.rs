@@ -37,6 +37,7 @@ mod rebalancing;
 mod refilling;
 mod repair;
 mod report;
+mod requester;
 #[cfg(test)]
 mod rig;
 mod sweeping;
@@ -50,7 +51,7 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
-use shoal_protocol::id::{Actor, NodeId, RequestId, Tenant};
+use shoal_protocol::id::{Actor, NodeId, RequestId};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
@@ -67,6 +68,7 @@ use self::issuers::ISSUERS_BLOB;
 use self::leases::LEASES_BLOB;
 use self::lookups::Lookups;
 use self::repair::Repairs;
+pub(crate) use self::requester::Requester;
 pub use self::traced::Traced;
 use self::work::Routing;
 pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
@@ -83,7 +85,7 @@ use shoal_storage::{CellId, Recovered, Store};
 
 use crate::cluster::metadata::{ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError};
 use crate::cluster::rebalancing::Rebalancing;
-use crate::repair::{DeliveryId, RepairInput};
+use crate::repair::RepairInput;
 use crate::replica::{REFILLS_BLOB, RefillsError};
 
 /// Identifies a client's request within this process.
@@ -115,54 +117,12 @@ impl PeerTag {
 
     /// Returns the origin under which the request reaches this node's replicas.
     const fn requester(self, call: &PeerCall) -> Requester {
-        Requester::Peer { link: self.link, request: self.request, tenant: call.tenant, is_repair: call.view.is_none() }
-    }
-}
-
-/// The origin of a request to this node's replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Requester {
-    Coordinator {
-        request_id: RequestId,
-        tenant: Option<Tenant>,
-    },
-    Peer {
-        link: LinkId,
-        request: RequestId,
-        tenant: Option<Tenant>,
-        is_repair: bool,
-    },
-    Proposer {
-        request_id: RequestId,
-        tenant: Option<Tenant>,
-    },
-    Handoff(DeliveryId),
-    Repair(RequestId),
-    /// A client's request to show the data of all nodes; see `crate::report`.
-    Gathering {
-        number: u64,
-        tenant: Option<Tenant>,
-    },
-}
-
-impl Requester {
-    /// Returns whether the request names no view, and its response counts towards no quorum.
-    const fn is_repair(self) -> bool {
-        match self {
-            Self::Coordinator { .. } | Self::Proposer { .. } => false,
-            Self::Peer { is_repair, .. } => is_repair,
-            Self::Handoff(_) | Self::Repair(_) | Self::Gathering { .. } => true,
-        }
-    }
-
-    /// Returns the client that the request is made for.
-    const fn tenant(self) -> Option<Tenant> {
-        match self {
-            Self::Coordinator { tenant, .. }
-            | Self::Proposer { tenant, .. }
-            | Self::Peer { tenant, .. }
-            | Self::Gathering { tenant, .. } => tenant,
-            Self::Handoff(_) | Self::Repair(_) => None,
+        Requester::Peer {
+            link: self.link,
+            request: self.request,
+            tenant: call.tenant,
+            is_repair: call.view.is_none(),
+            is_relaxed: call.is_relaxed,
         }
     }
 }
@@ -174,7 +134,7 @@ impl Requester {
 pub enum StoredError {
     #[error(transparent)]
     State(#[from] StateError),
-    /// The leases that this node has seen of other stores.
+    /// The notes on the processes of this node and of others.
     #[error(transparent)]
     Leases(#[from] LeasesError),
     /// The refill counts of partitions.
@@ -255,7 +215,7 @@ impl Node {
         let metadata =
             ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
         let [refills, scrub, keys] = [REFILLS_BLOB, SCRUB_BLOB, ISSUERS_BLOB].map(|name| home.blobs.get(name).cloned());
-        let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
+        let notes = home.blobs.get(LEASES_BLOB).cloned();
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
         let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
         let tombstone_gc = TombstoneGc::open(config.limits.tombstone_gc, record, &flushed)?;
@@ -269,7 +229,8 @@ impl Node {
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
             store
         };
-        let stores = (0..).map(CellId).zip(recovered).map(open).collect();
+        let stores: Vec<Store> = (0..).map(CellId).zip(recovered).map(open).collect();
+        let leases = Leases::open(notes.as_deref(), config.boot_nonce, stores.iter().map(Store::synced).collect())?;
 
         // Create the modules.
         let mut gossip_seed = [0; 32];

@@ -19,6 +19,7 @@ mod backpressure;
 mod backup;
 mod lookup;
 mod losses;
+mod minter;
 mod minting;
 mod oversize;
 mod pages;
@@ -35,7 +36,6 @@ mod waiting;
 mod watching;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
@@ -43,12 +43,12 @@ use rand_core::SeedableRng;
 use shoal_protocol::backup::FeedKeys;
 use shoal_protocol::conditional::Vote;
 use shoal_protocol::id::{Lsn, Partition, Tenant};
-use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Calendar, Hlc, Instant, Now};
 
-pub use self::refills::{DotFloor, RefillsError};
+pub use self::minter::process_actor;
+pub use self::refills::RefillsError;
 pub use self::repaired::{RepairCount, Repaired};
 pub use self::salvage::RecordLines;
 pub(crate) use self::salvage::{Salvage, Unshared};
@@ -57,6 +57,7 @@ pub use self::voting::vote;
 use self::authors::Authors;
 use self::backpressure::queue::WriteQueue;
 use self::backup::KeysRequest;
+use self::minter::Minter;
 use self::oversize::Oversize;
 use self::pages::RunningScan;
 use self::refills::Refills;
@@ -122,7 +123,7 @@ pub enum ReplicaEffect<T> {
     },
     /// These rows cannot be read, and must be restored from other replicas.
     Damaged(Vec<RowKey>),
-    /// All refill counts and floors noted so far are durable.
+    /// All refill counts noted so far are durable.
     Refilled,
     /// The store's response to a request of `repair` (digests, keys, feeds, pages of hints and so on), or the
     /// news that rows have changed.
@@ -168,6 +169,7 @@ pub struct Replica<T> {
     calendar: Calendar,
     checks_dates_until: Instant,
     refills: Refills,
+    minter: Minter,
     authors: Authors,
     amplification: WriteAmplification,
     pub(crate) quantum: Quantum,
@@ -191,8 +193,6 @@ pub struct Replica<T> {
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
     lookups: BTreeMap<LookupId, (T, Option<Tenant>)>,
     watches: Watchers<T>,
-    /// Mints that wait for a lease of dots.
-    unleased: Vec<IncomingRequest<T>>,
     /// Work for the storage engine that the node has not fetched yet.
     store_effects: Vec<StoreEffect>,
 }
@@ -211,6 +211,7 @@ impl<T: Clone> Replica<T> {
             calendar: Calendar::default(),
             checks_dates_until: Instant(0),
             refills: Refills::open(refills)?,
+            minter: Minter::new(process),
             authors: Authors::new(process),
             amplification: WriteAmplification::default(),
             quantum: Quantum::new(),
@@ -231,7 +232,6 @@ impl<T: Clone> Replica<T> {
             feeds: BTreeMap::new(),
             lookups: BTreeMap::new(),
             watches: Watchers::default(),
-            unleased: Vec::new(),
             store_effects: Vec::new(),
         })
     }
@@ -263,10 +263,10 @@ impl<T: Clone> Replica<T> {
         self.store_effects.drain(..)
     }
 
-    /// Returns how many requests wait for their quantum, a row, a sync, an author, a lease, a page or a delayed ack.
+    /// Returns how many requests wait for their quantum, a row, a sync, an author, a page or a delayed ack.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
-        let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len() + self.writes.len();
+        let unserved = self.scheduler.len() + self.parked.len() + self.writes.len();
         unserved
             + self.unsynced.len()
             + self.delayed_acks.len()
@@ -301,22 +301,20 @@ impl<T: Clone> Replica<T> {
     /// Returns when `tick` must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let unleased = self.unleased.iter().map(|incoming| incoming.deadline + PAST);
         let queues = [
             self.delayed_acks.first_key_value().map(|((at, _), _)| *at),
             self.watches.next_deadline(),
             self.parked.next_deadline(),
             self.writes.next_deadline(),
         ];
-        queues.into_iter().flatten().chain(self.scheduler.next_deadline()).chain(unleased).min()
+        queues.into_iter().flatten().chain(self.scheduler.next_deadline()).min()
     }
 
-    /// Sends the acks that were delayed to slow down writers, ends watches and mints that have waited long enough, and
+    /// Sends the acks that were delayed to slow down writers, ends watches and requests that have waited long enough, and
     /// asks for the processor for requests that can go on.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        let expired = self.unleased.extract_if(.., |incoming| incoming.deadline < now.instant);
-        let expired = expired.chain(self.parked.take_expired(now.instant));
-        out.extend(expired.map(|incoming| ReplicaEffect::Dropped { to: incoming.from }));
+        let expired = self.parked.take_expired(now.instant);
+        out.extend(expired.into_iter().map(|incoming| ReplicaEffect::Dropped { to: incoming.from }));
         while let Some(due) = self.delayed_acks.first_entry().filter(|first| first.key().0 <= now.instant) {
             let ((_, lsn), ack) = due.remove_entry();
             self.leave_at(lsn, ack, out);
@@ -324,12 +322,6 @@ impl<T: Clone> Replica<T> {
         self.end_watches(now.instant, out);
         self.wake_writes(now, out);
         self.wake_scheduled(now);
-    }
-
-    /// Continues the mints that waited, now that other members have confirmed the lease.
-    pub fn lease_confirmed(&mut self, now: Now, store: StoreLease, out: &mut Vec<ReplicaEffect<T>>) {
-        self.store.confirm_lease(store);
-        self.resume_unleased(now, out);
     }
 
     /// Sets the day and the horizon of the durable cluster metadata.
@@ -347,7 +339,6 @@ impl<T: Clone> Replica<T> {
     /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
     /// had to arrive before the change. A vote must be given before it. Repair may be from before a new horizon.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
-        let unleased = std::mem::take(&mut self.unleased).into_iter().chain(self.writes.take_all());
         let is_write = |incoming: &IncomingRequest<T>| {
             matches!(
                 incoming.request,
@@ -360,7 +351,8 @@ impl<T: Clone> Replica<T> {
                     }
             )
         };
-        let writes = unleased.chain(self.parked.take_if(is_write)).chain(self.scheduler.take_if(is_write));
+        let writes =
+            self.writes.take_all().chain(self.parked.take_if(is_write)).chain(self.scheduler.take_if(is_write));
         out.extend(writes.map(|incoming| refuse(incoming.from, Refusal::UnknownView)));
     }
 
@@ -426,10 +418,7 @@ impl<T: Clone> Replica<T> {
                 let is_refills = self.refills.persisted(persist_id);
                 out.push(if is_refills { ReplicaEffect::Refilled } else { ReplicaEffect::Persisted(persist_id) });
             }
-            StoreEvent::Leased => {
-                out.push(ReplicaEffect::Leased);
-                self.resume_unleased(now, out);
-            }
+            StoreEvent::Leased => out.push(ReplicaEffect::Leased),
             StoreEvent::Failed(failure) => self.failed(failure, out),
             StoreEvent::Reopened { damaged_records } => {
                 if self.refills.is_writing() {
@@ -450,18 +439,18 @@ impl<T: Clone> Replica<T> {
                 out.push(ReplicaEffect::Dropped { to });
             }
         }
+        self.minter.note_failure();
         self.authors.replace();
         self.writes.window = Default::default();
         self.salvage.recent.clear();
-        let unleased =
-            std::mem::take(&mut self.unleased).into_iter().chain(self.writes.take_all()).map(|incoming| incoming.from);
+        let queued = self.writes.take_all().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
         let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
         let scans = scans.chain(std::mem::take(&mut self.lookups).into_values().map(|(from, _)| from));
         let parked =
             self.parked.take_if(|_| true).into_iter().chain(self.scheduler.take_all()).map(|incoming| incoming.from);
         let watches = self.watches.take_all();
-        out.extend(unleased.chain(scans).chain(parked).chain(watches).map(|from| refuse(from, Refusal::Storage)));
+        out.extend(queued.chain(scans).chain(parked).chain(watches).map(|from| refuse(from, Refusal::Storage)));
         out.push(ReplicaEffect::Failed(failure));
     }
 
@@ -496,6 +485,3 @@ impl<T: Clone> Replica<T> {
 fn refuse<T>(to: T, refusal: Refusal) -> ReplicaEffect<T> {
     ReplicaEffect::Respond { to, response: PeerResponse::Refused(refusal) }
 }
-
-/// The clock's resolution. A deadline has passed only when the clock shows more than it.
-const PAST: Duration = Duration::from_micros(1);

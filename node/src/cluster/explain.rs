@@ -5,7 +5,7 @@
 //! writes a value replaced: those that were seen and left nothing, but no sibling. A hint still knows exactly
 //! what its own write had observed, because it has not been merged yet.
 //! Dots are printed as WRITER:NUMBER. The writer is a session (`s-` and the end of its id) or, for clients
-//! without one, a node: by its name, or as `node-` and the end of an id if it wrote with an earlier store, or
+//! without one, a node: by its name, or as `node-` and the end of an id if it wrote before its last start, or
 //! bound the write for another node. A writer numbers its writes across all keys, so the range of an object can
 //! include writes to other keys.
 

@@ -91,9 +91,12 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
     let client = Client::builder().deadline(REQUEST_TIMEOUT).access_token(token).connect(url).await?;
     let status = client.status().await?;
     let alive_count = status.members.iter().filter(|member| member.is_reachable()).count();
+    let cluster_count = status.members.iter().filter(|member| member.in_layout).count();
     let alone =
         || (alive_count < nodes_count).then(|| format!("it reaches {alive_count} of {}", plural(nodes_count, "node")));
-    Ok(status.serving.err().or_else(alone))
+    // Without a majority, a node that starts can serve only weak and sloppy requests.
+    let is_minority = 2 * nodes_count <= cluster_count;
+    Ok(status.serving.err().filter(|_| !(is_minority && status.serves_relaxed)).or_else(alone))
 }
 
 /// From the start of a process until its node serves.

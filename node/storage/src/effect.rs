@@ -338,7 +338,7 @@ pub enum StoreEvent {
     Repair(RepairEvent),
     /// `free_space()` changed.
     FreeSpace,
-    /// A lease became durable: `leases()` changed, and `mint` may succeed now.
+    /// A lease became durable: `leases()` changed.
     Leased,
     /// The store acknowledges and serves nothing until `Reopened`. Pending loads, scans, persists and leases
     /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must discard
@@ -477,7 +477,7 @@ pub struct Recovered {
     pub created: bool,
     /// The cluster that the store belongs to, once known.
     pub cluster: Option<ClusterId>,
-    /// Incarnation and lease ends.
+    /// Incarnation and end of the lsns.
     pub leases: StoreLeases,
     /// The replayed WAL.
     pub memtable: Memtable,

@@ -93,7 +93,7 @@ pub(crate) mod tests {
         let recovered = Recovered {
             created: true,
             cluster: None,
-            leases: StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 },
+            leases: StoreLeases { incarnation: Actor(1), lsns_end: 0 },
             memtable: Memtable::default(),
             free_space: DiskSpace::Enough,
             rows: RowsAt::default(),

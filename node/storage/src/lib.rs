@@ -78,7 +78,7 @@ pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
 pub use index::{IndexSpecs, IndexStats, Indexes, LookedUp, LookupId, LookupRequest};
 pub use key::{Extent, RowKey, RowRange};
-pub use lease::{DOTS_BLOCK, StoreLeases};
+pub use lease::StoreLeases;
 pub use lww::LwwKeyspaces;
 pub use maintenance::cuts::{TreeRead, TreeResult, TreeTask};
 pub use maintenance::dropping::{DropId, DropRows};
@@ -290,34 +290,14 @@ impl Store {
         self.progress.durable().min(self.leases.lsn_limit())
     }
 
-    /// Returns the counter for a new dot of `leases().incarnation`, or `None` while the lease for it is not
-    /// durable. Try again after `StoreEvent::Leased`. A counter may stay unused.
-    pub fn mint(&mut self, out: &mut Vec<StoreEffect>) -> Option<u64> {
-        if !self.progress.serving {
-            return None;
-        }
-        let dot = self.leases.dot();
-        self.renew_leases(out);
-        dot
-    }
-
-    /// Returns the same as the last of `count` calls of `mint`, but does not use the counter up.
-    pub fn peek_mint(&mut self, count: u64, out: &mut Vec<StoreEffect>) -> Option<u64> {
-        if !self.progress.serving {
-            return None;
-        }
-        self.renew_leases(out);
-        self.leases.peek_dot(count)
-    }
-
-    /// Returns the durable incarnation and lease ends.
+    /// Returns the durable incarnation and the end of the lsns.
     #[must_use]
     pub fn leases(&self) -> StoreLeases {
         self.leases.durable()
     }
 
-    /// Changes the incarnation. Dots are minted under it once `leases()` shows it (`StoreEvent::Leased`), and
-    /// none are minted until then. If the engine fails before that, call this again.
+    /// Changes the incarnation. It is durable once `leases()` shows it (`StoreEvent::Leased`).
+    /// If the engine fails before that, call this again.
     pub fn begin_incarnation(&mut self, incarnation: Actor, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
             out.push(StoreEffect::Wal(WalEffect::Lease(self.leases.change_incarnation(incarnation))));
@@ -486,7 +466,7 @@ impl Store {
         events.push(StoreEvent::Failed(failure));
     }
 
-    /// Starts again from what is on disk. New lsns and dots are higher than all that may have been used.
+    /// Starts again from what is on disk. New lsns are higher than all that may have been used.
     fn recover(&mut self, recovered: Recovered, out: &mut Vec<StoreEffect>) {
         let Recovered { leases, memtable, rows, free_space, blobs, .. } = recovered;
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);

@@ -121,6 +121,10 @@ pub enum Rule {
     WalEndIsRecorded,
     /// A node remembers across a restart how far the stores of other nodes were synced.
     PositionsAreStored,
+    /// A process mints under other actors than the processes before it.
+    ActorsAreNew,
+    /// Until its data directory is confirmed, a node serves only relaxed requests.
+    StrictNeedsConfirmation,
     /// If a majority of a partition's replicas has lost its votes, no layout names the new stores before an operator agrees.
     LostVotesNeedConsent,
     /// A replica that has promised a later epoch does not vouch for its state in a read.

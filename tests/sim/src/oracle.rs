@@ -30,7 +30,7 @@ pub enum Mutant {
     OldIncarnationAfterLostRow,
     /// A session binds a counter's total while the outcome of an earlier addition is unknown.
     EagerTotal,
-    /// A replica sends a delta that it minted before the delta is synced.
+    /// A replica sends a delta that it minted before the delta is synced, and keeps its actor after a crash.
     EarlyDelta,
     /// A replica refuses to merge a delta that exceeds a limit.
     LimitInMerge,

@@ -5,7 +5,7 @@
 
 pub mod wal;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::cluster::disk::SimDisk;
@@ -111,10 +111,6 @@ impl Rig {
 
     pub fn take_in(&mut self, done: StoreDone) {
         self.store.handle(done, &mut self.out, &mut self.events);
-        // No other process uses this store.
-        if let Some(lease) = self.store.lease_to_confirm() {
-            self.store.confirm_lease(lease);
-        }
     }
 
     /// Performs effects until there are none left.
@@ -210,7 +206,6 @@ pub struct History {
     pub applied: Vec<Applied>,
     /// How many of `applied` were reported as synced.
     pub synced_count: usize,
-    pub dots: BTreeSet<u64>,
     pub blobs_requested: u64,
     pub blobs_persisted: u64,
     /// The ids of the blobs given to the store that is open now.
@@ -293,7 +288,6 @@ impl History {
                     let persist_id = rig.store.persist("state", blob, &mut rig.out);
                     self.persist_ids.insert(persist_id, self.blobs_requested);
                 }
-                2 => self.dots.extend(rig.store.mint(&mut rig.out)),
                 3 => {
                     rig.store.visible(&key(below(random, KEYS_COUNT)), &mut rig.out);
                 }
@@ -354,8 +348,6 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
     check_objects(&mut rig, history, what);
     (0..KEYS_COUNT).for_each(|number| rig.check_index(&key(number), what));
 
-    let minted = rig.store.mint(&mut rig.out).unwrap_or_else(|| panic!("{what}: cannot mint"));
-    assert!(history.dots.iter().all(|dot| *dot < minted), "{what}: dot {minted} may be minted a second time");
     let blob = rig.recovered.blobs.get("state").map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
     assert!((history.blobs_persisted..=history.blobs_requested).contains(&blob), "{what}: blob {blob}");
 

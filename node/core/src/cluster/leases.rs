@@ -1,24 +1,23 @@
-//! Leases of dots: confirms those of this node's stores, and notes those of other nodes.
+//! The directory check: finds out at each start whether this node's data directory is an outdated copy.
 //!
-//! A *lease* is a block of dots that a store may mint. The store first makes it durable, and then asks the
-//! other nodes to confirm it. Each of them notes the lease durably and responds with its note. The store uses
-//! the lease when a majority of the layout's members, this node included, has noted it, and when all other
-//! reachable nodes have responded or have taken too long.
-//! The request for confirmation is a *claim*, and a node that notes it is a *witness*.
+//! Such a copy lacks writes and votes that its stores have acknowledged. So a process sends a *claim* to its stores to the other
+//! nodes. Each of these *witnesses* notes the process durably, and responds with its note. The directory is *confirmed*
+//! when a majority of the layout's members, this node included, has noted the process, and when all other nodes have
+//! responded or have taken too long.
 //!
-//! An outdated copy of a data directory is detected before it mints a dot twice, if a reachable witness
+//! An outdated copy is detected if a reachable witness
 //!
-//! - has noted a later lease, or a lease of a process that the directory does not list (`notes`);
+//! - has noted a process that the directory does not list (`notes`);
 //! - is connected to another process of the node that is still running (`copied_directories`); or
 //! - has an ack of a write that the directory lacks (`acked`).
 //!
 //! The store then continues as a new incarnation.
 //!
-//! Source: docs/design/data-model.md#actors; docs/decisions/0016 lists the cases that are not detected.
-//! Shape: `confirmation` asks about this node's leases. `witness` responds to other nodes from the `notes`.
+//! Source: docs/design/membership.md#the-directory-check; docs/decisions/0016 lists the cases that are not detected.
+//! Shape: `confirmation` asks about this node's directory. `witness` responds to other nodes from the `notes`.
 //! `duplicate_nodes` refuses a second process of a node when it connects.
-//! Invariants: a response contains only durable notes. A noted lease is replaced only by a further one of the
-//! same process or of a later one. No other node notes a process before the list in its directory is durable.
+//! Invariants: a response contains only durable notes. A noted process is replaced only by one that lists it.
+//! A process claims and serves nothing before the list in its directory is durable.
 
 mod acked;
 mod confirmation;
@@ -46,20 +45,19 @@ use self::notes::LeaseNotes;
 pub use self::notes::LeasesError;
 use self::witness::Witness;
 
-/// The noted leases of other nodes, and the request about this node's own. `T` is the caller's name for a request
+/// The notes on other nodes, and the claim of this one. `T` is the caller's name for a request
 /// of another node.
 #[derive(Debug)]
 pub(crate) struct Leases<T> {
     /// The random number that identifies this process.
     boot_nonce: u64,
-    /// How far each store was synced when this process first made a claim. Later writes would hide a gap from a witness
-    /// that is reached late.
-    held: Option<Vec<Lsn>>,
     witness: Witness<T>,
     confirmation: Option<Confirmation>,
-    /// Whether other nodes have confirmed the leases of this incarnation, so that this directory is not an
+    /// Whether other nodes have confirmed this incarnation, so that this directory is not an
     /// outdated copy.
     is_proven: bool,
+    /// Whether the claim has waited in vain for a majority.
+    is_overdue: bool,
     duplicate_claims: DuplicateClaims<T>,
     duplicate_connections: DuplicateConnections,
     /// The number of the last request to another node.
@@ -67,14 +65,15 @@ pub(crate) struct Leases<T> {
 }
 
 impl<T: Copy> Leases<T> {
-    /// Opens the notes from the blob that the home store has kept, if any. The first input must be `Started`.
-    pub(crate) fn open(stored: Option<&[u8]>, boot_nonce: u64) -> Result<Self, LeasesError> {
+    /// Opens the notes from the blob that the home store has kept, if any. `held` is how far each store is synced.
+    /// The first input must be `Started`.
+    pub(crate) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, LeasesError> {
         Ok(Self {
             boot_nonce,
-            held: None,
-            witness: Witness::new(LeaseNotes::open(stored, boot_nonce)?),
+            witness: Witness::new(LeaseNotes::open(stored, boot_nonce, held)?),
             confirmation: None,
             is_proven: false,
+            is_overdue: false,
             duplicate_claims: DuplicateClaims::new(),
             duplicate_connections: DuplicateConnections::default(),
             requests_count: 0,
@@ -119,14 +118,14 @@ impl<T: Copy> Leases<T> {
             }
             Input::HomeReopened => self.witness.write_again(out),
             Input::HomeRenewed => {
-                self.is_proven = false;
+                (self.is_proven, self.is_overdue) = (false, false);
                 self.confirmation = None;
             }
             Input::MetadataChanged => self.check_own_store(view, out),
             Input::RefusedAsDuplicate => self.refused_as_duplicate(now, view),
             Input::DuplicateSeen => {
                 self.duplicate_connections.has_own = true;
-                // The nodes that have noted leases of the other process will tell this one.
+                // The nodes that have noted the other process will tell this one.
                 self.restart_confirmation(now, view, out);
             }
         }
@@ -149,9 +148,14 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Returns whether other nodes have confirmed that this data directory is not an outdated copy. Until then,
-    /// the stores may lack writes that were acknowledged under their incarnations, and no request is served.
+    /// the stores may lack writes that were acknowledged under their incarnations.
     pub(crate) const fn is_proven(&self) -> bool {
         self.is_proven
+    }
+
+    /// Returns whether the check lacks only a majority: no node has objected in time, and no other process of this node was seen.
+    pub(crate) const fn lacks_majority(&self) -> bool {
+        self.is_overdue && !self.duplicate_connections.was_seen()
     }
 
     /// Returns whether another process runs under this node's id.
@@ -167,12 +171,8 @@ impl<T: Copy> Leases<T> {
     /// Asks the connected process of a node whether it still runs. Returns the number of the request.
     fn probe_process(&mut self, check: LeaseCheck, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
         // A claim without stores asks only this.
-        let request = NodeRequest::ConfirmLeases {
-            stores: Vec::new(),
-            boot_nonce: self.boot_nonce,
-            earlier: Vec::new(),
-            held: Vec::new(),
-        };
+        let request =
+            NodeRequest::ConfirmLeases { stores: Vec::new(), boot_nonce: self.boot_nonce, earlier: Vec::new() };
         let number = self.next_number();
         out.push(Effect::Request { to, check, number, within: GONE_AFTER, request });
         number

@@ -39,12 +39,32 @@ pub struct OutgoingRequest<T> {
     pub partition: Option<Partition>,
     /// The client that the request is made for.
     pub tenant: Option<Tenant>,
+    /// As in `PeerCall`.
+    pub is_relaxed: bool,
     /// As in `PeerCall`. Flow control sets it.
     pub follows_bulk: bool,
     /// The horizon at which the replica request was made.
     pub horizon: Day,
     /// The client request that causes the replica request.
     pub caller: T,
+}
+
+impl OutgoingRequest<()> {
+    pub(super) fn with_caller<T>(self, caller: T) -> OutgoingRequest<T> {
+        let Self { to, request_id, deadline, request, partition, tenant, is_relaxed, follows_bulk, horizon, .. } = self;
+        OutgoingRequest {
+            to,
+            request_id,
+            deadline,
+            request,
+            partition,
+            tenant,
+            is_relaxed,
+            follows_bulk,
+            horizon,
+            caller,
+        }
+    }
 }
 
 /// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#hinted-handoff.

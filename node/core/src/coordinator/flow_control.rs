@@ -343,6 +343,7 @@ mod tests {
                     request: request.clone(),
                     partition: None,
                     tenant: Some(tenant),
+                    is_relaxed: false,
                     follows_bulk: false,
                     horizon: Day::NONE,
                     caller: (),

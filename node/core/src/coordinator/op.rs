@@ -93,6 +93,11 @@ impl Op {
         }
     }
 
+    /// Returns whether replicas may serve the operation before their data directories are confirmed.
+    pub(super) fn is_relaxed(&self) -> bool {
+        matches!(self, Self::Read(read) if read.is_relaxed) || matches!(self, Self::Write(write) if write.is_relaxed)
+    }
+
     /// Returns the keyspace of a watch or a pinned read, if it is a consistent one.
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
         match self {

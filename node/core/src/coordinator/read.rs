@@ -38,6 +38,8 @@ pub(crate) struct Read {
     r: Option<u8>,
     /// Whether the request asks for a smaller quorum than the keyspace promises.
     weak: bool,
+    /// Whether the read may miss acknowledged writes anyway.
+    pub(super) is_relaxed: bool,
     primaries_count: usize,
     /// Replicas that were not asked yet, in the order in which they will be.
     candidates: Vec<NodeId>,
@@ -122,6 +124,7 @@ impl Read {
             partition,
             r: get.r,
             weak,
+            is_relaxed: weak || (info.spec.class.w == 1 && needed == 1 && primaries.len() > 1),
             primaries_count: primaries.len(),
             tally,
             candidates: order(around, &get.place, primaries),
@@ -143,7 +146,7 @@ impl Read {
     /// Makes this a read of a backup, which needs these replicas in addition to its quorum.
     pub(crate) fn pin(mut self, around: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
         self.tally.also(backup::all_of(around, self.partition, pinned)?);
-        Ok(Self { is_pinned: true, ..self })
+        Ok(Self { is_pinned: true, is_relaxed: false, ..self })
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {

@@ -90,6 +90,7 @@ impl OpContext<'_> {
             request,
             partition: None,
             tenant: None,
+            is_relaxed: false,
             follows_bulk: false,
             horizon: self.around.calendar.horizon,
             caller: (),

@@ -49,6 +49,8 @@ pub(crate) struct Write {
     /// The delta's context and hlc, known once it is bound.
     bound: Option<(Context, Hlc)>,
     weak: bool,
+    /// Whether the write is weak or sloppy, or its keyspace asks for one ack.
+    pub(super) is_relaxed: bool,
     mode: QuorumMode,
     /// Whether the response contains the delta.
     returns_delta: bool,
@@ -151,6 +153,7 @@ impl Write {
             payload,
             bound: None,
             weak,
+            is_relaxed: weak || mode == QuorumMode::Sloppy || wanted.w.unwrap_or(info.spec.class.w) == 1,
             mode,
             returns_delta: false,
             is_restore: false,

@@ -3,7 +3,7 @@
 //! Shape: of S cells, number c holds the partitions p with p mod S = c. A request goes to the cell of its
 //! partition, and a completed storage effect to the cell that it names. The *home cell* (number 0) also keeps
 //! the node's blobs, such as the cluster metadata and refill counts. The incarnation of its store is the node's
-//! incarnation, which acks, hellos and views name. Every cell mints under the incarnation of its own store.
+//! incarnation, which acks, hellos and views name.
 //! Of W workers, number w owns the cells c with c mod W = w.
 //! Source: docs/design/storage.md#cells.
 //! Invariants: there is at least one cell, and the number of cells never changes. A cell with failed storage
@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Actor, Partition, ViewId};
-use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, UsageTask, WriteVolume};
@@ -43,8 +42,8 @@ pub(super) struct Cells {
 }
 
 impl Cells {
-    /// Creates a cell for each store, the home store first. `refills` contains the encoded refill counts and
-    /// dot floors, if the node has any.
+    /// Creates a cell for each store, the home store first. `refills` contains the encoded refill counts,
+    /// if the node has any.
     ///
     /// # Errors
     /// If the refill counts are damaged, or a newer version wrote them.
@@ -56,12 +55,11 @@ impl Cells {
         refills: Option<&[u8]>,
     ) -> Result<Self, RefillsError> {
         assert!(!stores.is_empty(), "a node has a home store");
-        // Only the home cell writes the refill counts, but every cell needs the floors to mint.
         let count = u8::try_from(stores.len()).unwrap_or(u8::MAX);
         let mut groups: Vec<Vec<_>> = (0..workers_count).map(|_| Vec::new()).collect();
         for (cell, store) in (0..).map(CellId).zip(stores) {
             let WorkerId(worker) = WorkerId::of_cell(cell, workers_count);
-            groups[usize::from(worker)].push(Replica::new(process, store, limits, refills)?);
+            groups[usize::from(worker)].push(Replica::new(process, store, limits, refills.filter(|_| cell.is_home()))?);
         }
         let home = &groups[0][0];
         let (incarnation, refills) = (home.store().leases().incarnation, home.refills().clone());
@@ -187,13 +185,9 @@ impl Cells {
         self.replicas().map(Replica::waiting_count).sum()
     }
 
-    /// Returns the incarnation and the end of the dot lease of each store, the home store first.
-    pub(super) fn leases(&self) -> Vec<StoreLease> {
-        let lease = |cell: &Replica<Requester>| {
-            let leases = cell.store().leases();
-            StoreLease { incarnation: leases.incarnation, lease_end: leases.dots_end }
-        };
-        self.replicas().map(lease).collect()
+    /// Returns the incarnation of each store, the home store first.
+    pub(super) fn incarnations(&self) -> Vec<Actor> {
+        self.replicas().map(|cell| cell.store().leases().incarnation).collect()
     }
 
     /// Returns the metrics of all cells together.

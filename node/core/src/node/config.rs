@@ -1,8 +1,8 @@
 //! Settings of a node, which are fixed when it starts.
 
 use shoal_protocol::feature::Features;
-use shoal_protocol::id::{ClusterId, LayoutId, NodeId};
-use shoal_protocol::member::{Member, Presence, StoreLease};
+use shoal_protocol::id::{Actor, ClusterId, LayoutId, NodeId};
+use shoal_protocol::member::{Member, Presence};
 use shoal_protocol::object::Limits;
 use shoal_storage::StoreBudget;
 
@@ -74,7 +74,7 @@ pub struct NodeLimits {
 
 impl NodeConfig {
     /// Returns the node's description for gossip, with these stores and layouts.
-    pub(super) fn member(&self, stores: Vec<StoreLease>, layouts: Vec<LayoutId>) -> Member {
+    pub(super) fn member(&self, stores: Vec<Actor>, layouts: Vec<LayoutId>) -> Member {
         Member {
             node: self.node,
             name: self.name.clone(),

@@ -33,7 +33,12 @@ impl Node {
         accepted
     }
 
-    /// Passes an input to the leases, and performs the effects.
+    /// Returns whether this node serves relaxed requests, whether or not its data directory is confirmed.
+    pub(super) fn serves_relaxed(&self) -> bool {
+        self.leases.is_proven() || (self.leases.lacks_majority() && self.is_synced())
+    }
+
+    /// Passes an input to the check, and performs the effects.
     pub(super) fn notify_leases(&mut self, now: Now, input: leases::Input<'_, PeerTag>, out: &mut Vec<Effect>) {
         self.worker_ids().for_each(|id| self.leases.take_acks(&mut self.workers.get_mut(id).acked));
         let mut effects = Vec::new();
@@ -57,11 +62,6 @@ impl Node {
                 leases::Effect::Persist(bytes) => {
                     self.routing.leases_write = Some(self.cells.persist(LEASES_BLOB, bytes, out))
                 }
-                leases::Effect::Confirmed { cell, lease } => {
-                    let mut cx = self.begin_step(now, out);
-                    self.run_cell(&mut cx, cell, |replica, effects| replica.lease_confirmed(now, lease, effects));
-                    self.route(cx);
-                }
                 leases::Effect::Proven => self.notify_metadata(now, MetadataInput::Proven, out),
                 leases::Effect::Renew(cells) => self.begin_incarnations(cells, out),
                 leases::Effect::RenewIntact => {
@@ -72,7 +72,7 @@ impl Node {
         }
     }
 
-    /// Handles a blob that has become durable, if it is the one with the leases.
+    /// Handles a blob that has become durable, if it is the one with the notes.
     pub(super) fn leases_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Vec<Effect>) {
         if self.routing.leases_write.take_if(|open| *open == persist_id).is_some() {
             self.notify_leases(now, leases::Input::Persisted, out);
@@ -98,8 +98,8 @@ impl Node {
         self.run_rebalancing(now, rebalancing::Input::Leased, out);
     }
 
-    /// Gives these cells new incarnations, because they have lost acknowledged writes and must not continue
-    /// their old dots (docs/design/data-model.md#actors).
+    /// Gives these cells new incarnations, because they have lost acknowledged writes
+    /// (docs/design/data-model.md#actors).
     ///
     /// The home store always gets one, too, because acks and views name only its incarnation. So a loss in
     /// any cell makes the whole node catch up. That is more than necessary, but the protocol needs only one
@@ -162,5 +162,5 @@ impl OwnStores for Cells {
     }
 }
 
-/// The name of the blob that holds the noted leases.
+/// The name of the blob that holds the notes.
 pub(super) const LEASES_BLOB: &str = "leases";

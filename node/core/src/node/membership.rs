@@ -93,7 +93,7 @@ impl Node {
     /// Returns this node's own description.
     pub(super) fn own_member(&self) -> Member {
         let layouts = self.cluster.metadata.layouts().iter().map(|layout| layout.id());
-        Member { presence: self.presence(), ..self.config.member(self.cells.leases(), layouts.collect()) }
+        Member { presence: self.presence(), ..self.config.member(self.cells.incarnations(), layouts.collect()) }
     }
 
     pub(super) fn is_suspect(&self, node: NodeId) -> bool {

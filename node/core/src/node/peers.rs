@@ -15,6 +15,7 @@ use shoal_protocol::peer::{
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::Instant;
 use shoal_storage::HintKey;
+use shoal_storage::rules::Rule;
 
 use super::clocks::ClockReport;
 use super::work::{PassedWork, StepContext, refused};
@@ -150,8 +151,8 @@ impl Node {
             NodeRequest::JoinMetadata { state } => {
                 return self.on_metadata_request(now, peer, MetadataRequest::Join(state), out);
             }
-            NodeRequest::ConfirmLeases { stores, boot_nonce, earlier, held } => {
-                let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier, held };
+            NodeRequest::ConfirmLeases { stores, boot_nonce, earlier } => {
+                let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier };
                 return self.notify_leases(now, leases::Input::Claimed(claim), out);
             }
             NodeRequest::NoteHandoff { target, partition, after } => {
@@ -213,6 +214,10 @@ impl Node {
         if self.tombstone_gc.is_behind(*partition) && !matches!(request, ReplicaRequest::Apply { .. }) {
             return Err(Refusal::NotSynced);
         }
+        let is_relaxed = || from.is_relaxed() || Rule::StrictNeedsConfirmation.is_broken();
+        if !(self.leases.is_proven() || (is_relaxed() && self.serves_relaxed())) {
+            return Err(Refusal::NotSynced);
+        }
         self.rebalancing.check_may_serve(&self.rebalancing_view(), *partition, request, from.is_repair())
     }
 
@@ -236,9 +241,8 @@ mod tests {
     use shoal_protocol::causality::Context;
     use shoal_protocol::client::{ClientRequest, DataRequest, Operate};
     use shoal_protocol::id::Actor;
-    use shoal_protocol::member::StoreLease;
     use shoal_protocol::object::{Object, Operation};
-    use shoal_protocol::peer::ApplyCause;
+    use shoal_protocol::peer::{ApplyCause, EarlierProcess};
 
     use super::super::rig::{CLASS, Rig, place_in};
     use shoal_protocol::time::Day;
@@ -285,14 +289,11 @@ mod tests {
                 synced.incarnation = incarnation;
             }
             witness.peer_request(comparison);
-            let (stores, earlier) =
-                (vec![StoreLease { incarnation, lease_end: 9 }], vec![original.node.config.boot_nonce]);
-            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmLeases {
-                stores,
-                boot_nonce: 2,
-                earlier,
-                held: vec![held],
-            }));
+            let (stores, earlier) = (
+                vec![incarnation],
+                vec![EarlierProcess { boot_nonce: original.node.config.boot_nonce, held: vec![held] }],
+            );
+            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmLeases { stores, boot_nonce: 2, earlier }));
             matches!(witness.peer_responses.last(), Some(PeerResponse::Leases { seen }) if seen[0].boot_nonce == 2)
         };
         assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);

@@ -38,7 +38,13 @@ impl Node {
         read: ReplicaRequest,
         store: StoreGeneration,
     ) {
-        let requester = Requester::Peer { link: peer.link, request: peer.request, tenant: None, is_repair: true };
+        let requester = Requester::Peer {
+            link: peer.link,
+            request: peer.request,
+            tenant: None,
+            is_repair: true,
+            is_relaxed: false,
+        };
         match self.note_loss(cx, peer, &read, store) {
             Ok(()) => {
                 let deadline = cx.now.instant + RESPONSE_TIMEOUT;

@@ -29,7 +29,7 @@ use crate::gc;
 use crate::repair::{
     Handoff, HeldData, Holding, Moved, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
 };
-use crate::replica::{DotFloor, IncomingRequest};
+use crate::replica::IncomingRequest;
 
 /// The parts of the repair module, and their pending work in the cells.
 #[derive(Debug)]
@@ -346,8 +346,8 @@ impl Node {
         }
     }
 
-    /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and a dot
-    /// floor keeps the store from continuing dots from before the loss.
+    /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and new
+    /// actors keep the replica from continuing dots from before the loss.
     pub(super) fn refill(&mut self, cx: &mut StepContext<'_>, partitions: &BTreeSet<Partition>) {
         self.repairs.server.lost(partitions);
         self.notify_repair(cx, RepairInput::LostRows(partitions.clone()));
@@ -357,14 +357,8 @@ impl Node {
         let generation = self.cluster.metadata.store_generation().map_or(0, |store| store.generation);
 
         for partition in partitions {
-            let (cell, replica) = self.cells.of(*partition);
-            let next = replica.store().next_dot();
-            let floor = DotFloor { incarnation: next.actor, n: next.n };
-            replica.note_floor(*partition, floor);
+            self.cells.of(*partition).1.note_loss(*partition);
             let home = self.cells.get_mut(CellId::HOME);
-            if !cell.is_home() {
-                home.note_floor(*partition, floor);
-            }
             let RefillCount(count) = home.refills().count(me, *partition, incarnation);
             let store = StoreGeneration { generation, incarnation, refill: RefillCount(count + 1) };
             home.note_store_generation(me, *partition, store);

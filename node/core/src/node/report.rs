@@ -115,7 +115,6 @@ impl Node {
     fn own_state(&self) -> OwnState {
         OwnState {
             incarnation: self.cells.incarnation(),
-            stores: self.cells.leases(),
             any_serves: self.cells.any_serves(),
             is_synced: self.is_synced(),
             presence: self.presence(),
@@ -129,6 +128,7 @@ impl Node {
             view: self.operator_view(),
             health: NodeHealth {
                 is_proven: self.leases.is_proven(),
+                serves_relaxed: self.serves_relaxed(),
                 has_duplicate: self.leases.has_duplicate(),
                 waits_for_duplicate: self.leases.waits_for_duplicate(now),
                 is_draining: self.decommission.is_draining(),

@@ -214,7 +214,7 @@ pub(super) fn recovered(cell: u8, damaged_records: usize) -> Recovered {
     Recovered {
         created: false,
         cluster: Some(ClusterId(1)),
-        leases: StoreLeases { incarnation: Actor(100 + u64::from(cell)), dots_end: 0, lsns_end: 0 },
+        leases: StoreLeases { incarnation: Actor(100 + u64::from(cell)), lsns_end: 0 },
         memtable: Memtable::default(),
         free_space: DiskSpace::Enough,
         rows: RowsAt::default(),

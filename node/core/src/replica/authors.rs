@@ -105,7 +105,7 @@ fn actors(process: u64, round: u64) -> [Actor; AUTHORS_COUNT] {
 }
 
 /// Returns one author. `name` has the process, the round, and how often the author's key was abandoned.
-fn actor(name: [u64; 3], index: usize) -> Actor {
+pub(super) fn actor(name: [u64; 3], index: usize) -> Actor {
     let [process, round, times] = name;
     let hash = blake3::hash(&[process, round, times, index as u64].map(u64::to_be_bytes).concat());
     Actor::incarnation(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")))

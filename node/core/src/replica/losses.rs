@@ -8,7 +8,7 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerResponse, Refusal, StoreGeneration};
 use shoal_storage::{RowKey, ScanPage};
 
-use super::refills::{DotFloor, DurableRefills, REFILLS_BLOB};
+use super::refills::{DurableRefills, REFILLS_BLOB};
 use super::{Repaired, Replica, ReplicaEffect, refuse};
 
 /// Returns the response to a scan for keys alone. The damaged ones come last.
@@ -36,10 +36,9 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Notes that this store lost rows of a partition. From then on, new deltas do not build on the store's dots below
-    /// `floor` (`Refills::is_below_floor`), and new authors bind the operations for other nodes.
-    pub fn note_floor(&mut self, partition: Partition, floor: DotFloor) {
-        self.refills.note_floor(partition, floor);
+    /// Notes that this store lost rows of a partition. New actors write to it from now on.
+    pub fn note_loss(&mut self, partition: Partition) {
+        self.minter.note_loss(partition);
         self.authors.replace();
     }
 

@@ -1,13 +1,10 @@
 //! Binds the operations of clients without a session.
 //!
 //! For this node's own coordinator the replica *mints*: it binds and applies the operation in one step, under
-//! the actor that its store has for the day. For a coordinator on another node it only binds, under one of its `authors`.
+//! the actor of its `minter`. For a coordinator on another node it only binds, under one of its `authors`.
 //! If the client sends a context, the operation replaces what that context covers, otherwise everything that
 //! this replica holds. A client that repeats its request makes a new operation, which counts again.
-//! Invariants: a dot is used only from a durable lease; a minted delta leaves the node only after its local
-//! sync (docs/design/data-model.md#actors). A delta usually also covers the store's dots since its last write to the
-//! object. After the store has lost rows of a partition, its first delta for each object there does not: these dots may
-//! belong to lost writes, which other replicas would then remove.
+//! Invariant: a delta leaves the node only when all that it is based on is synced (docs/design/data-model.md#actors).
 
 use std::borrow::Cow;
 
@@ -20,9 +17,8 @@ use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_storage::RowKey;
 use shoal_storage::rules::Rule;
 
-use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
-use super::validating::{Checks, check_date, is_near_limit};
+use super::validating::is_near_limit;
 use super::{Replica, ReplicaEffect};
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
@@ -36,6 +32,8 @@ pub(super) struct Basis<'a> {
     pub(super) is_blind: bool,
     /// The date and the removal of an offline write. They take the place of the other fields.
     pub(super) offline: Option<&'a OfflineTerms>,
+    /// Whether the request is `Mint`, not `Bind`.
+    pub(super) is_mint: bool,
 }
 
 impl Basis<'_> {
@@ -105,63 +103,7 @@ impl Basis<'_> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Binds an operation and applies it to the object of `key`. If the store has no dot left that it may use, the
-    /// request waits for a lease.
-    pub(super) fn mint(
-        &mut self,
-        cx: RequestContext<'_, T>,
-        key: &RowKey,
-        operation: &Operation,
-        basis: Basis<'_>,
-    ) -> Result<(), Unserved> {
-        let dots_count = operation.dots_count();
-        let n = self.store.peek_mint(dots_count, &mut self.store_effects);
-        let incarnation = self.store.leases().incarnation;
-        let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
-
-        let write = RowWrite::new(cx.tenant, key, &self.store);
-        let is_lww = self.store.is_lww(key);
-        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let visible = visible.object();
-        self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
-        // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
-        // not move the dates of other objects.
-        self.hlc = self.hlc.next_write(cx.now.wall);
-        let basis = basis.at(operation, visible, cx.now.wall);
-        let hlc = basis.date(operation, visible, self.hlc)?;
-
-        let prev = Dot { actor: incarnation, n: visible.context().max(dot.actor) };
-        let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
-        if is_doubtful && !operation.additions().is_empty() {
-            // The delta of a counter contains the store's new total. If an earlier total was lost, the new
-            // one would be too small, and merges would ignore it. Another replica counts under an actor of
-            // its own.
-            return Err(Refusal::NotSynced.into());
-        }
-        let prev = if is_doubtful { dot.n.saturating_sub(dots_count) } else { prev.n };
-
-        let delta = basis.delta(operation, visible, Mint { dot, prev, hlc, total: None }, self.calendar.horizon)?;
-        let has_read = matches!(operation, Operation::Patch(_));
-        Checks { limits: &self.limits, wall: cx.now.wall, calendar: self.calendar, has_read }.run(visible, &delta)?;
-        if is_lww {
-            check_date(visible, &delta, basis.offline.is_none(), cx.now.wall)?;
-        }
-        let bytes = delta.encode();
-        self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
-        self.last_space.admit(write, visible, &delta)?;
-        self.quotas.admit(cx.now.instant, key, visible, &delta).map_err(Refusal::Request)?;
-
-        // A refused operation uses no dot, because a lease cannot be extended without a majority.
-        let minted = (0..dots_count).filter_map(|_| self.store.mint(&mut self.store_effects)).max();
-        debug_assert_eq!(minted, n);
-        let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
-        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
-        self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
-        Ok(())
-    }
-
-    /// Binds an operation for a coordinator on another node, and applies nothing. The request waits while all authors
-    /// are away from the key.
+    /// Binds an operation, and applies it if it is a mint. Any other request waits while all authors are away from the key.
     pub(super) fn bind(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -169,11 +111,15 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
-        let write = RowWrite::new(cx.tenant, key, &self.store);
-        let is_lww = self.store.is_lww(key);
+        let checks = self.write_checks(&cx, key, matches!(operation, Operation::Patch(_)));
         let last_day = self.last_day(cx.now.wall);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
+        let dot = if basis.is_mint {
+            Some(self.minter.next(cx.partition, last_day))
+        } else {
+            self.authors.next(cx.now.instant, key, last_day)
+        };
+        let Some(dot) = dot else {
             // A waiting request takes capacity on its link, and the delta that brings an author back needs that link,
             // too.
             let may_wait = self.parked.has_capacity_for(cx.tenant, WAITING_COUNT_MAX)
@@ -186,10 +132,12 @@ impl<T: Clone> Replica<T> {
         };
 
         // The response waits until the object is synced. Otherwise a reset could remove an addition that a
-        // crash takes back, and the next addition of the same store would count as removed, too.
+        // crash takes back.
         let lsn = visible.lsn();
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
+        // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
+        // not move the dates of other objects.
         self.hlc = self.hlc.next_write(cx.now.wall);
         let basis = basis.at(operation, visible, cx.now.wall);
         let hlc = basis.date(operation, visible, self.hlc)?;
@@ -197,16 +145,18 @@ impl<T: Clone> Replica<T> {
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
         let delta = basis.delta(operation, visible, Mint { dot, prev, hlc, total: None }, self.calendar.horizon)?;
-        let has_read = matches!(operation, Operation::Patch(_));
-        Checks { limits: &self.limits, wall: cx.now.wall, calendar: self.calendar, has_read }.run(visible, &delta)?;
-        if is_lww {
-            check_date(visible, &delta, basis.offline.is_none(), cx.now.wall)?;
-        }
+        checks.check_content(visible, &delta, basis.offline.is_none())?;
         let bytes = delta.encode();
         self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
-        self.last_space.admit(write, visible, &delta)?;
-        self.quotas.admit(cx.now.instant, key, visible, &delta).map_err(Refusal::Request)?;
+        checks.take_space(visible, &delta, &mut self.last_space, &self.quotas)?;
 
+        if basis.is_mint {
+            self.minter.note_used(dot);
+            let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
+            let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
+            self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
+            return Ok(());
+        }
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: bytes, author: dot.actor };
         self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
@@ -309,8 +259,6 @@ mod tests {
         };
         let going_on = add(3, 20, healed.context().max(STORE), &healed);
         assert_eq!(elements(&merge(&third_replica, &going_on)), 2, "the second add is taken for removed");
-        let careful = add(3, 20, 19, &healed);
-        assert_eq!(elements(&merge(&third_replica, &careful)), 3);
     }
 
     #[test]
@@ -319,8 +267,13 @@ mod tests {
         let count = |n, visible: &Object| bound(&Operation::CounterAdd { by: 1 }, None, visible, mint(n)).unwrap();
         let behind = count(1, &Object::default());
         let seen = merge(&behind, &count(2, &behind));
-        let basis =
-            Basis { observed: Some(seen.context()), dated_after: Hlc::default(), is_blind: false, offline: None };
+        let basis = Basis {
+            observed: Some(seen.context()),
+            dated_after: Hlc::default(),
+            is_blind: false,
+            offline: None,
+            is_mint: true,
+        };
         let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);
         let empty = Object::default();
         assert_eq!([&empty, &behind, &seen].map(check), [Err(Refusal::Behind), Err(Refusal::Behind), Ok(())]);

@@ -1,19 +1,16 @@
 //! Refill counts: how often each node's store lost a partition, or part of it, and got it back.
 //!
 //! Shape: (node, partition) -> the latest store generation noted. A pair without an entry was never refilled. A count
-//! belongs to one incarnation of a store and begins at 0 with the next one. For this node's own partitions
-//! there is also a *floor*: the store minted the dots below it before it lost rows. Everything is stored as
+//! belongs to one incarnation of a store and begins at 0 with the next one. Everything is stored as
 //! one blob: a version byte, then the entries in order.
 //! Source: docs/design/data-model.md#actors.
 //! Invariants: other nodes see only counts that are durable here, so this node cannot go back to a lower one.
-//! Counts and floors only grow.
+//! Counts only grow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, NodeId, Partition, RefillCount};
 use shoal_protocol::peer::StoreGeneration;
@@ -25,7 +22,6 @@ type RefillCounts = BTreeMap<(NodeId, Partition), StoreGeneration>;
 pub(crate) struct Refills {
     noted: RefillCounts,
     pub(super) durable: DurableRefills,
-    floors: BTreeMap<Partition, DotFloor>,
     writing: Option<PersistId>,
 }
 
@@ -60,19 +56,6 @@ pub struct RefillsError {
     reason: String,
 }
 
-/// A store's next dot at the moment when it lost rows of a partition. The lost rows may contain any dot
-/// below.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DotFloor {
-    /// The store's incarnation at that moment.
-    pub incarnation: Actor,
-    /// The first number that the store had not used.
-    pub n: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct RefillsBlob(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, DotFloor)>);
-
 impl Refills {
     /// Reads the counts that a store has kept. `stored` is `None` if it has kept none.
     pub(crate) fn open(stored: Option<&[u8]>) -> Result<Self, RefillsError> {
@@ -80,30 +63,18 @@ impl Refills {
         let Some(stored) = stored else { return Ok(Self::default()) };
         let (&version, body) = stored.split_first().ok_or_else(|| damaged("empty".into()))?;
         let bad = |error: codec::CodecError| damaged(error.to_string());
-        let RefillsBlob(entries, floors) = match version {
+        let entries: Vec<(NodeId, Partition, StoreGeneration)> = match version {
             VERSION => codec::decode(body).map_err(bad)?,
             other => return Err(damaged(format!("version {other}; this build knows {VERSION}"))),
         };
         let noted: RefillCounts =
             entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
         let durable = DurableRefills(Arc::new(noted.clone()));
-        let opened = Self { durable, noted, floors: floors.into_iter().collect(), writing: None };
+        let opened = Self { durable, noted, writing: None };
         if opened.bytes() != stored {
             return Err(damaged("not canonical".into()));
         }
         Ok(opened)
-    }
-
-    /// Remembers that lost rows of `partition` may contain any dot below `floor`.
-    pub(crate) fn note_floor(&mut self, partition: Partition, floor: DotFloor) {
-        self.floors.insert(partition, floor);
-    }
-
-    /// Returns whether `highest`, the highest dot of this store in an object, is too old to rely on: the store may have
-    /// minted later ones for the object and lost them.
-    pub(crate) fn is_below_floor(&self, partition: Partition, highest: Dot) -> bool {
-        let floor = self.floors.get(&partition).filter(|floor| floor.incarnation == highest.actor);
-        floor.is_some_and(|floor| highest.n < floor.n)
     }
 
     /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
@@ -115,12 +86,11 @@ impl Refills {
         is_later
     }
 
-    /// Encodes the counts and floors for storage.
+    /// Encodes the counts for storage.
     pub(crate) fn bytes(&self) -> Bytes {
-        let counts = self.noted.iter().map(|(&(node, partition), &store)| (node, partition, store)).collect();
-        let floors = self.floors.iter().map(|(partition, floor)| (*partition, *floor)).collect();
+        let counts: Vec<_> = self.noted.iter().map(|(&(node, partition), &store)| (node, partition, store)).collect();
         let mut bytes = vec![VERSION];
-        bytes.extend_from_slice(&codec::encode(&RefillsBlob(counts, floors)));
+        bytes.extend_from_slice(&codec::encode(&counts));
         bytes.into()
     }
 
@@ -185,18 +155,6 @@ mod tests {
         let again = Refills::open(Some(&refills.bytes())).unwrap();
         assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
         assert_eq!(again.durable.0.values().copied().collect::<Vec<_>>(), [store_generation(1, 3, 0)]);
-    }
-
-    #[test]
-    fn floors_survive_a_restart() {
-        let mut refills = Refills::default();
-        refills.note(NODE, PARTITION, store_generation(0, 5, 2));
-        refills.note_floor(PARTITION, DotFloor { incarnation: Actor(5), n: 10 });
-        let again = Refills::open(Some(&refills.bytes())).unwrap();
-        let dot = |actor, n| Dot { actor: Actor(actor), n };
-        assert!(again.is_below_floor(PARTITION, dot(5, 9)) && !again.is_below_floor(PARTITION, dot(5, 10)));
-        assert!(!again.is_below_floor(PARTITION, dot(6, 9)));
-        assert!(!again.is_below_floor(Partition { index: 8, ..PARTITION }, dot(5, 9)));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Serves one request to a replica, or lets it wait.
 //!
-//! Shape: a request that lacks its quantum, a row, an author or a lease is kept as it came, and served again from its
+//! Shape: a request that lacks its quantum, a row or an author is kept as it came, and served again from its
 //! beginning.
 //! Invariant: a request has changed no object when it begins to wait.
 
@@ -22,7 +22,7 @@ use super::backpressure::queue::Passage;
 use super::backpressure::space::{ROW_BYTES, check_space};
 use super::minting::Basis;
 use super::scheduler::{Arrival, Gate, Released, Scheduler};
-use super::validating::{Checks, WriterTerms, check_actor, check_date};
+use super::validating::{WriterTerms, check_actor, check_date};
 use super::watching::WatchEnd;
 use super::{IncomingRequest, Replica, ReplicaEffect, refuse};
 
@@ -50,8 +50,6 @@ pub(super) enum Unserved {
     Expired,
     /// The request waits for this row, or for an author that is free for it.
     Parked(RowKey),
-    /// The request waits for a lease of dots.
-    Unleased,
     Refused(Refusal),
 }
 
@@ -166,13 +164,6 @@ impl<T: Clone> Replica<T> {
         run(&mut self.scheduler, &mut Gate { now: now.instant, quantum: &mut self.quantum, lacks_row: &lacks_row })
     }
 
-    /// Serves the mints that waited for a lease.
-    pub(super) fn resume_unleased(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        for incoming in take(&mut self.unleased) {
-            self.serve_scheduled(now, incoming, Arrival::Resumed, out);
-        }
-    }
-
     fn serve(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
         match self.writes.passage(&self.store, &incoming) {
             Some(passage) => self.serve_passed(now, incoming, passage, out),
@@ -222,7 +213,6 @@ impl<T: Clone> Replica<T> {
             Ok(()) => {}
             Err(Unserved::Expired) => out.push(ReplicaEffect::Dropped { to: incoming.from }),
             Err(Unserved::Parked(key)) => self.parked.push(now.instant, key, incoming),
-            Err(Unserved::Unleased) => self.unleased.push(incoming),
             Err(Unserved::Refused(refusal)) => out.push(refuse(incoming.from, refusal)),
         }
     }
@@ -258,12 +248,8 @@ impl<T: Clone> Replica<T> {
             | ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
                 operation.expire_by_default(*expires_at);
                 let (observed, offline) = (observed.as_deref(), offline.as_deref());
-                let basis = Basis { observed, dated_after: *dated_after, is_blind: *is_blind, offline };
-                if is_mint {
-                    self.mint(cx, &key(place), operation, basis)
-                } else {
-                    self.bind(cx, &key(place), operation, basis)
-                }
+                let basis = Basis { observed, dated_after: *dated_after, is_blind: *is_blind, offline, is_mint };
+                self.bind(cx, &key(place), operation, basis)
             }
             ReplicaRequest::StoreHint { target, place, delta } => {
                 self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
@@ -368,10 +354,10 @@ impl<T: Clone> Replica<T> {
         if is_write || is_new_hint {
             check_actor(&delta, self.calendar)?;
             if cause != ApplyCause::Restore && self.oversize.suspects(key, &delta, &self.limits) {
+                let checks = self.write_checks(&cx, key, true);
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
                 if self.oversize.confirms(key, visible.object(), &self.limits) {
-                    Checks { limits: &self.limits, wall: now.wall, calendar: self.calendar, has_read: true }
-                        .run(visible.object(), &delta)?;
+                    checks.check_fit(visible.object(), &delta)?;
                 }
             }
         }

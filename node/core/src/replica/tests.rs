@@ -9,6 +9,8 @@ mod salvage;
 mod voting;
 mod write_queue;
 
+use std::time::Duration;
+
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
@@ -30,6 +32,8 @@ use crate::admission::QUANTUM_BYTES;
 const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
 const HOG: u64 = 1;
 const OTHER: u64 = 2;
+/// The clock's resolution.
+const PAST: Duration = Duration::from_micros(1);
 
 /// A replica whose requests are named by their tenant.
 struct Bench {
@@ -47,7 +51,7 @@ impl Bench {
     }
 
     fn with(budget: StoreBudget) -> Self {
-        let leases = StoreLeases { incarnation: Actor(9), dots_end: 0, lsns_end: 0 };
+        let leases = StoreLeases { incarnation: Actor(9), lsns_end: 0 };
         let (memtable, rows, blobs, free_space) =
             (Memtable::default(), RowsAt::default(), BTreeMap::new(), DiskSpace::Enough);
         let recovered =
@@ -366,7 +370,7 @@ fn a_replica_is_stalled_while_its_writes_wait_and_none_is_synced() {
         |bench: &Bench, seconds| bench.replica.is_stalled(bench.now.instant + Duration::from_secs(seconds));
     assert!(!is_stalled_after(&bench, 19) && is_stalled_after(&bench, 20));
 
-    let leases = StoreLeases { incarnation: Actor(9), dots_end: 1 << 20, lsns_end: 1 << 20 };
+    let leases = StoreLeases { incarnation: Actor(9), lsns_end: 1 << 20 };
     for done in [StoreDone::Leased(leases), StoreDone::Synced { through: Lsn(1), wal_end: 1 }] {
         bench.replica.stored(bench.now, done, &mut bench.out);
     }

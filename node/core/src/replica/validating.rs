@@ -9,13 +9,14 @@ use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Limits, Object, floors_known, validate_concurrent};
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_protocol::time::{Calendar, WallTime};
+use shoal_protocol::time::{Calendar, Now, WallTime};
 use shoal_storage::RowKey;
 use shoal_storage::rules::Rule;
 
-use super::backpressure::space::RowWrite;
+use super::backpressure::space::{LastSpace, RowWrite};
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
+use crate::cluster::quotas::Quotas;
 
 /// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
 #[derive(Clone, Copy)]
@@ -37,8 +38,7 @@ impl<T: Clone> Replica<T> {
         if self.store.awaits_flush(key) {
             return Err(Refusal::overloaded(Resource::Writes).into());
         }
-        let write = RowWrite::new(cx.tenant, key, &self.store);
-        let is_lww = self.store.is_lww(key);
+        let checks = self.write_checks(&cx, key, has_read);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
@@ -48,8 +48,7 @@ impl<T: Clone> Replica<T> {
 
         // The delta stays encoded while it waits, because a decoded one can take many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
-        let checks = Checks { limits: &self.limits, wall: cx.now.wall, calendar: self.calendar, has_read };
-        match checks.run(object, &delta) {
+        match checks.check_content(object, &delta, must_win) {
             Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
                 return Err(Refusal::Request(RequestError::Crowded).into());
             }
@@ -58,11 +57,7 @@ impl<T: Clone> Replica<T> {
         if object.is_sum_split_by(&delta, self.calendar.horizon) || object.is_revived_by(&delta) {
             return Err(Refusal::Request(RequestError::CounterChanged).into());
         }
-        if is_lww {
-            check_date(object, &delta, must_win, cx.now.wall)?;
-        }
-        self.last_space.admit(write, object, &delta)?;
-        self.quotas.admit(cx.now.instant, key, object, &delta).map_err(Refusal::Request)?;
+        checks.take_space(object, &delta, &mut self.last_space, &self.quotas)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Respond { to: cx.from.clone(), response: PeerResponse::Validated });
@@ -70,27 +65,59 @@ impl<T: Clone> Replica<T> {
         self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
     }
+
+    /// Prepares the checks of a client's write to `key`.
+    pub(super) fn write_checks<'k>(
+        &self,
+        cx: &RequestContext<'_, T>,
+        key: &'k RowKey,
+        has_read: bool,
+    ) -> WriteChecks<'k> {
+        let (write, is_lww) = (RowWrite::new(cx.tenant, key, &self.store), self.store.is_lww(key));
+        WriteChecks { key, write, is_lww, limits: self.limits, now: cx.now, calendar: self.calendar, has_read }
+    }
 }
 
-/// What a delta is checked by.
-pub(super) struct Checks<'a> {
-    pub(super) limits: &'a Limits,
-    pub(super) wall: WallTime,
-    pub(super) calendar: Calendar,
+/// The checks that a write must pass at its first replica, whether a session or that replica has bound it.
+pub(super) struct WriteChecks<'a> {
+    key: &'a RowKey,
+    write: RowWrite<'a>,
+    is_lww: bool,
+    limits: Limits,
+    now: Now,
+    calendar: Calendar,
     /// As in `client::Write`.
-    pub(super) has_read: bool,
+    has_read: bool,
 }
 
-impl Checks<'_> {
-    /// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
+impl WriteChecks<'_> {
+    /// Checks the actor, the type and the limits of a delta. `Behind`: the delta removes additions to a counter that this
     /// replica does not know yet, and another replica may validate it.
-    pub(super) fn run(&self, current: &Object, delta: &Object) -> Result<(), Refusal> {
+    pub(super) fn check_fit(&self, current: &Object, delta: &Object) -> Result<(), Refusal> {
         check_actor(delta, self.calendar)?;
         if !floors_known(current, delta, self.calendar.horizon) {
             return Err(Refusal::Behind);
         }
-        validate_concurrent(current, delta, self.limits, self.wall, self.has_read)
+        validate_concurrent(current, delta, &self.limits, self.now.wall, self.has_read)
             .map_err(|refusal| Refusal::Request(refusal.into()))
+    }
+
+    /// Does the same, and checks the date.
+    pub(super) fn check_content(&self, current: &Object, delta: &Object, must_win: bool) -> Result<(), Refusal> {
+        self.check_fit(current, delta)?;
+        if self.is_lww { check_date(current, delta, must_win, self.now.wall) } else { Ok(()) }
+    }
+
+    /// Charges a delta to the disk and the quotas. This comes last, because a refused write must not count.
+    pub(super) fn take_space(
+        &self,
+        current: &Object,
+        delta: &Object,
+        disk: &mut LastSpace,
+        quotas: &Quotas,
+    ) -> Result<(), Refusal> {
+        disk.admit(self.write, current, delta)?;
+        quotas.admit(self.now.instant, self.key, current, delta).map_err(Refusal::Request)
     }
 }
 

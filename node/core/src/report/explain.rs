@@ -14,6 +14,7 @@ use shoal_protocol::sorted::SortedMap;
 
 use super::OperatorView;
 use super::topic::{Respondent, Responses};
+use crate::replica::process_actor;
 
 impl OperatorView<'_> {
     /// Returns the nodes to ask about a key: its replicas, and each node that may keep a hint for one of them.
@@ -42,22 +43,18 @@ impl OperatorView<'_> {
             partition,
             replicas: replicas.chain(fallbacks.map(|&node| replica(node, ReplicaRole::Fallback))).collect(),
             hints: responses.iter().filter_map(|(respondent, response)| hint(*respondent, response)).collect(),
-            stores: self.known_stores().into_iter().collect(),
+            stores: self.known_writers().into_iter().collect(),
         }
     }
 
-    /// Returns the name of the node that each store belongs or belonged to, as far as layouts and members
-    /// tell it.
-    fn known_stores(&self) -> SortedMap<Actor, String> {
-        let mut stores = SortedMap::new();
-        for layout in self.metadata.state().formed().into_iter().chain(self.metadata.layouts()) {
-            stores.extend(layout.stores().iter().map(|(node, store)| (store.incarnation, self.name_of(*node))));
-        }
+    /// Returns the actor of each member's latest process, with the member's name.
+    fn known_writers(&self) -> SortedMap<Actor, String> {
+        let mut writers = SortedMap::new();
         for (member, _) in self.gossip.members() {
-            stores.extend(member.stores.iter().map(|store| (store.incarnation, member.name.clone())));
+            writers.insert(process_actor(member.boot_nonce), member.name.clone());
         }
-        stores.extend(self.state.stores.iter().map(|store| (store.incarnation, self.own.name.to_owned())));
-        stores
+        writers.insert(process_actor(self.gossip.own().boot_nonce), self.own.name.to_owned());
+        writers
     }
 }
 

@@ -33,7 +33,8 @@ impl<T: Copy> ReportView<'_, T> {
             version: self.view.own.version.to_owned(),
             incarnation: self.view.state.incarnation,
             layout: self.view.metadata.target().map(|layout| layout.id()),
-            serving: self.serving(),
+            serving: self.serving().and_then(|()| self.check_confirmed()),
+            serves_relaxed: self.health.serves_relaxed && self.serving().is_ok(),
             members,
             warnings: [self.shared_warnings(now, audience), self.warnings()].concat(),
             metrics: self.named_metrics(now, &progress),
@@ -58,6 +59,17 @@ impl<T: Copy> ReportView<'_, T> {
         warnings
     }
 
+    fn check_confirmed(&self) -> Result<(), String> {
+        if self.health.is_proven {
+            return Ok(());
+        }
+        let served = if self.health.serves_relaxed { "only weak and sloppy" } else { "no" };
+        Err(format!(
+            "this node serves {served} requests until a majority of the members confirms that its data directory is \
+             up to date: start or reconnect the other nodes"
+        ))
+    }
+
     fn serving(&self) -> Result<(), String> {
         let StoreMetrics { failed_count, stalled_count, count, .. } = self.stores;
         if failed_count > 0 {
@@ -77,9 +89,6 @@ impl<T: Copy> ReportView<'_, T> {
         }
         if self.view.metadata.is_superseded() {
             return Err("another store goes on as this node".into());
-        }
-        if !self.health.is_proven {
-            return Err("a majority of the members must confirm that they have seen no later state of its data".into());
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_gossip::Gossip;
 use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
-use shoal_protocol::member::{Presence, StoreLease};
+use shoal_protocol::member::Presence;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::WallTime;
 use shoal_storage::{DiskSpace, IndexStats, Memory, RowCounts, SizedCollection, WriteVolume};
@@ -53,7 +53,6 @@ pub(crate) struct OwnSettings<'a> {
 pub(crate) struct OwnState {
     /// The durable incarnation of the home store.
     pub(crate) incarnation: Actor,
-    pub(crate) stores: Vec<StoreLease>,
     /// Whether at least one store serves.
     pub(crate) any_serves: bool,
     /// Whether this node has all its data.
@@ -88,6 +87,8 @@ pub(crate) struct ReportView<'a, T> {
 pub(crate) struct NodeHealth<'a> {
     /// Whether other nodes have confirmed that the data directory is not an outdated copy.
     pub(crate) is_proven: bool,
+    /// Whether the directory check allows weak and sloppy requests.
+    pub(crate) serves_relaxed: bool,
     /// Whether another process runs under this node's id.
     pub(crate) has_duplicate: bool,
     /// Whether other nodes refuse this process until another one has ended.

@@ -311,7 +311,7 @@ impl EventLoop<'_> {
     fn status(&mut self) -> Status {
         let mut status = self.node.status();
         if self.stage != StopStage::Serving {
-            status.serving = Err(STOPPING.to_owned());
+            (status.serving, status.serves_relaxed) = (Err(STOPPING.to_owned()), false);
         }
         status
     }

@@ -45,7 +45,7 @@ pub struct IdentityReport {
     pub cluster: Option<ClusterId>,
     /// Number of this store among those of the node.
     pub place: CellPlace,
-    /// Incarnation and lease ends.
+    /// Incarnation and end of the lsns.
     pub leases: StoreLeases,
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster (8, 0 =
 //! not known yet), the store's number on its node (1) and the number of stores (1); `leases` = incarnation
-//! (8), dots end (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached (8); `blob/NAME` =
+//! (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached (8); `blob/NAME` =
 //! bytes; `files` = the rows files (`FileList`). Big-endian.
-//! Invariant: commits have two phases. If the last commit here were lost, a dot could be minted twice, and a
+//! Invariant: commits have two phases. If the last commit here were lost, an lsn could be used twice, and a
 //! flipped bit was seen to roll back one-phase commits silently (docs/design/storage.md#checksums).
 
 use std::collections::BTreeMap;
@@ -152,12 +152,12 @@ fn decode_identity(body: &[u8]) -> Option<StoreIdentity> {
 }
 
 fn encode_leases(leases: StoreLeases) -> Vec<u8> {
-    [leases.incarnation.0, leases.dots_end, leases.lsns_end].iter().flat_map(|number| number.to_be_bytes()).collect()
+    [leases.incarnation.0, leases.lsns_end].iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
 fn decode_leases(body: &[u8]) -> Option<StoreLeases> {
-    let [incarnation, dots_end, lsns_end] = numbers(body)?;
-    Some(StoreLeases { incarnation: Actor(incarnation), dots_end, lsns_end })
+    let [incarnation, lsns_end] = numbers(body)?;
+    Some(StoreLeases { incarnation: Actor(incarnation), lsns_end })
 }
 
 fn numbers<const COUNT: usize>(body: &[u8]) -> Option<[u64; COUNT]> {

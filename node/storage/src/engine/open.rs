@@ -309,7 +309,7 @@ fn create<D: Disk>(
 fn begin_meta(database: Database, store_id: u64, options: &OpenOptions) -> Result<(), StoreFailure> {
     let OpenOptions { node, cluster, place, .. } = *options;
     let identity = StoreIdentity { format: FORMAT, store_id, node, cluster, place };
-    let leases = StoreLeases { incarnation: options.incarnation, dots_end: 0, lsns_end: 0 };
+    let leases = StoreLeases { incarnation: options.incarnation, lsns_end: 0 };
     Meta::new(database).begin(identity, leases)
 }
 
@@ -455,7 +455,7 @@ mod tests {
         let meta = Meta::new(database);
         let place = CellPlace::ALONE;
         let identity = StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
-        meta.begin(identity, StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }).unwrap();
+        meta.begin(identity, StoreLeases { incarnation: Actor(1), lsns_end: 0 }).unwrap();
         let identity = meta.read().unwrap().identity;
         let options = OpenOptions {
             node: NodeId(1),

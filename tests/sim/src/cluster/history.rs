@@ -220,7 +220,11 @@ impl History {
         if *object.context() != opened(&got.context) {
             world.find("honest reads", "the sealed context is not the object's");
         }
-        self.shown(world, read, "read", &object);
+        // Even a write with all acks can be missing on an older disk (docs/guarantees.md#without-a-majority).
+        let is_relaxed = weak || (space.w == 1 && needed == 1);
+        let nothing = Context::default();
+        let floor = if is_relaxed && world.has_unchecked_disk() { &nothing } else { read.floor };
+        self.shown(world, BegunRead { key, floor }, "read", &object);
         if let Some(min) = &get.min_ctx
             && !object.context().covers_all(&opened(min))
         {

@@ -167,7 +167,7 @@ impl Sim {
 type Response = Option<Result<ClientResponse, RequestError>>;
 
 /// Time after which two nodes must serve. Messages, disks and repeated openings from earlier faults may take three
-/// seconds each. Then each node waits two seconds for the third one, which might know more of its lease.
+/// seconds each. Then each node waits two seconds for the third one, which might know more of its data.
 const TOGETHER_MAX: Duration = Duration::from_secs(12);
 /// Attempts for one request, each with its own deadline.
 const TRIES_MAX: usize = 4;

@@ -3,7 +3,7 @@
 //!
 //! Shape: a `Tale` is a script without random faults. After each step it writes down the requests between
 //! nodes that concern one key, and what every node then holds of that key. Some kinds of requests are always
-//! left out: gossip, leases, votes, and all about other keys. The text is in `tests/traces/`. If it changes,
+//! left out: gossip, directory checks, votes, and all about other keys. The text is in `tests/traces/`. If it changes,
 //! the nodes behave differently.
 //! Invariant: all messages take equally long, and so do all disks, so that the order of events hardly depends
 //! on random numbers.
@@ -45,7 +45,7 @@ struct Tale {
     cast: &'static [&'static str],
     /// The key that the tale is about.
     key: Place,
-    /// The machine of each store, by the store's incarnation. It is also known while the machine is off.
+    /// The machine of each process, by its actor. It is also known while the machine is off.
     stores: BTreeMap<Actor, &'static str>,
     text: String,
 }
@@ -147,7 +147,7 @@ impl Tale {
         });
         for (node, name) in self.cast.iter().enumerate() {
             let status = self.sim.world.status(node);
-            self.stores.extend(status.map(|status| (status.incarnation, *name)));
+            self.stores.extend(status.map(|_| (self.sim.world.actor(node), *name)));
         }
     }
 

@@ -13,8 +13,6 @@ pub(super) struct Replica {
     pub(super) actor: Actor,
     /// The last number that this actor minted for any key.
     pub(super) minted: u64,
-    /// Last number of the durable lease.
-    pub(super) lease: u64,
     /// The replica lost its row and has not caught up. Until then it serves no reads.
     pub(super) catching_up: bool,
     /// Attempts that the replica acknowledges after its next sync.
@@ -30,7 +28,6 @@ impl Replica {
             synced: State::default(),
             actor,
             minted: 0,
-            lease: 0,
             catching_up: false,
             unsynced_attempts: Vec::new(),
             held_back: Vec::new(),
@@ -40,9 +37,6 @@ impl Replica {
     /// Returns the next number for this key, after `skip` numbers for other keys.
     pub(super) fn next_number(&mut self, skip: u64) -> u64 {
         self.minted += 1 + skip;
-        while self.minted > self.lease {
-            self.lease += LEASE;
-        }
         self.minted
     }
 
@@ -50,7 +44,6 @@ impl Replica {
         self.live = self.synced.clone();
         self.unsynced_attempts.clear();
         self.held_back.clear();
-        self.minted = self.lease;
     }
 
     pub(super) fn lose_row(&mut self) {
@@ -61,14 +54,10 @@ impl Replica {
         self.catching_up = true;
     }
 
-    /// Gives the replica a new actor. After a lost row it must not mint under the old one
+    /// Gives the replica a new actor. After a crash or a lost row it must not mint under the old one
     /// (docs/design/data-model.md#actors).
     pub(super) fn renew(&mut self, actor: Actor) {
         self.actor = actor;
         self.minted = 0;
-        self.lease = 0;
     }
 }
-
-/// Numbers in a lease. Few, so that histories need several leases.
-const LEASE: u64 = 16;

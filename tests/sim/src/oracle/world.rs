@@ -105,6 +105,9 @@ impl World {
             96 | 97 => {
                 self.say(|_| format!("r{replica} crashes"));
                 self.replicas[replica].crash();
+                if self.mutant != Some(Mutant::EarlyDelta) {
+                    self.renew(replica);
+                }
             }
             98 | 99 => self.lose_row(replica),
             _ => {}
@@ -326,13 +329,17 @@ impl World {
         }
         self.say(|_| format!("r{at} loses its row"));
         self.replicas[at].lose_row();
+        self.renew(at);
+        for attempt in &mut self.attempts {
+            attempt.acks = attempt.acks - Marks::one(at);
+        }
+    }
+
+    fn renew(&mut self, at: usize) {
         let keeps = [Some(Mutant::PrevZeroAfterLostRow), Some(Mutant::OldIncarnationAfterLostRow)];
         if !keeps.contains(&self.mutant) {
             self.replicas[at].renew(Actor::incarnation(self.incarnations_count));
             self.incarnations_count += 1;
-        }
-        for attempt in &mut self.attempts {
-            attempt.acks = attempt.acks - Marks::one(at);
         }
     }
 

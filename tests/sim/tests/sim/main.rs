@@ -16,6 +16,7 @@ mod gc;
 mod groups;
 mod histories;
 mod lost_votes;
+mod minority;
 mod operating;
 mod oracle;
 mod overload;

@@ -1,6 +1,6 @@
 //! Remembers the last ack of each store of other nodes, to recognize an outdated copy of a data directory.
 //!
-//! A process that asks for the leases of a store must have every write that the store has ever acknowledged.
+//! A process that claims a store must have every write that the store has ever acknowledged.
 //! If it lacks one, its directory is an outdated copy. The list of processes in the directory does not show
 //! this if the copy was made while the last process ran.
 //! Shape: the position of the last ack in the store's change feed, by the incarnation of the node's home store, the
@@ -32,9 +32,13 @@ struct Sender {
 }
 
 impl Sender {
-    /// Returns whether this is a store of the claimant, in the time of an earlier process.
-    fn precedes<T>(&self, claim: &Claim<T>) -> bool {
-        claim.stores.iter().any(|store| store.incarnation == self.home) && claim.earlier.contains(&self.process)
+    /// Returns where the claimant's directory has the end of this store and process, if it lists both.
+    fn end_in<T>(&self, claim: &Claim<T>) -> Option<Lsn> {
+        if !claim.stores.contains(&self.home) {
+            return None;
+        }
+        let process = claim.earlier.iter().find(|process| process.boot_nonce == self.process)?;
+        process.held.get(usize::from(self.cell)).copied()
     }
 }
 
@@ -68,13 +72,12 @@ impl Acked {
 
     /// Returns whether an earlier process has acknowledged a write that the claimant lacks.
     pub(super) fn is_beyond<T>(&self, claim: &Claim<T>) -> bool {
-        let mut earlier = self.last.iter().filter(|(sender, _)| sender.precedes(claim));
-        earlier.any(|(sender, lsn)| claim.held.get(usize::from(sender.cell)).is_some_and(|held| lsn > held))
+        self.last.iter().any(|(sender, lsn)| sender.end_in(claim).is_some_and(|end| *lsn > end))
     }
 
-    /// Drops the positions of the claimant's earlier processes. The note on its leases now exposes a copy from their time.
+    /// Drops the positions of the claimant's earlier processes. The note on its stores now exposes a copy from their time.
     pub(super) fn forget_earlier<T>(&mut self, claim: &Claim<T>) {
-        self.last.retain(|sender, _| !sender.precedes(claim));
+        self.last.retain(|sender, _| sender.end_in(claim).is_none());
     }
 }
 
@@ -85,8 +88,7 @@ const STORES_COUNT_MAX: usize = 65_536;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::id::{NodeId, RefillCount};
-    use shoal_protocol::member::StoreLease;
-    use shoal_protocol::peer::StoreGeneration;
+    use shoal_protocol::peer::{EarlierProcess, StoreGeneration};
 
     use super::*;
 
@@ -101,10 +103,9 @@ mod tests {
         Claim {
             tag: (),
             from: NodeId(1),
-            stores: vec![StoreLease { incarnation: HOME, lease_end: 10 }],
+            stores: vec![HOME],
             boot_nonce: process,
-            earlier: (1..process).collect(),
-            held: held.map(Lsn).into(),
+            earlier: (1..process).map(|boot_nonce| EarlierProcess { boot_nonce, held: held.map(Lsn).into() }).collect(),
         }
     }
 
@@ -118,6 +119,19 @@ mod tests {
         // Process 2 continues the store, and the next claim can come from a copy made in its time.
         acked.note(2, &ack(0, 6));
         assert!(acked.is_beyond(&claim(3, [5, 9])));
+    }
+
+    #[test]
+    fn the_writes_of_an_unconfirmed_process_hide_no_gap_before_it() {
+        let mut acked = Acked::default();
+        acked.note(1, &ack(0, 9));
+        acked.note(2, &ack(0, 500));
+        let verdicts = [8, 9].map(|end| {
+            let mut claim = claim(3, [500, 0]);
+            claim.earlier[0].held[0] = Lsn(end);
+            acked.is_beyond(&claim)
+        });
+        assert_eq!(verdicts, [true, false]);
     }
 
     #[test]

@@ -1,23 +1,22 @@
-//! Asks other nodes to confirm the leases of this node's stores, and counts their responses.
+//! Asks other nodes to confirm this node's data directory, and counts their responses.
 //!
-//! Shape: one request covers all stores. It is repeated until it has a response, and replaced when a lease changes.
+//! Shape: one request covers all stores. It is repeated until it has a response, and replaced when an incarnation changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_protocol::id::NodeId;
-use shoal_protocol::member::StoreLease;
-use shoal_protocol::peer::{LeaseSeen, NodeRequest, PeerResponse, Refusal};
+use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::peer::{NodeRequest, PeerResponse, Refusal};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, CellPlace};
 
 use super::{Effect, LeaseCheck, LeaseResponse, Leases, LeasesView};
 
-/// The request that checks whether this node's leases are confirmed.
+/// The request that checks this node's data directory.
 #[derive(Debug)]
 pub(super) struct Confirmation {
-    stores: SortedMap<CellId, StoreLease>,
+    stores: SortedMap<CellId, Actor>,
     confirmed_by: BTreeSet<NodeId>,
     in_flight: SortedMap<u64, NodeId>,
     /// When the nodes that have not responded are asked again.
@@ -34,17 +33,17 @@ impl Confirmation {
 }
 
 impl<T: Copy> Leases<T> {
-    /// Asks all reachable nodes to confirm this node's leases, except those that were asked about the same
-    /// leases already. Only the layout's members count, but any node may know of a later lease.
+    /// Asks all reachable nodes to confirm this node's stores, except those that were asked about the same
+    /// ones already. Only the layout's members count, but any node may know of a later state.
     pub(super) fn confirm(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
         if view.layout.is_none() {
             return;
         }
         let own = view.stores.all();
-        let cells = own.iter().filter_map(|(cell, store)| Some((*cell, store.lease_to_confirm()?)));
-        let stores: SortedMap<CellId, StoreLease> = cells.collect();
-        if stores.is_empty() || view.is_renewing || !self.witness.is_listed {
-            // When a new lease is durable, the request is sent again.
+        let stores: SortedMap<CellId, Actor> =
+            own.iter().map(|(cell, store)| (*cell, store.leases().incarnation)).collect();
+        if view.is_renewing || !self.witness.is_listed {
+            // When these writes are durable, the request is sent again.
             self.confirmation = None;
             return;
         }
@@ -67,10 +66,8 @@ impl<T: Copy> Leases<T> {
             if !is_requested {
                 let number = self.next_number();
                 let stores = confirmation.stores.values().copied().collect();
-                let mut earlier = self.witness.notes.processes.clone();
-                earlier.pop();
-                let held = self.held.get_or_insert_with(|| own.values().map(|store| store.synced()).collect()).clone();
-                let request = NodeRequest::ConfirmLeases { stores, boot_nonce: self.boot_nonce, earlier, held };
+                let earlier = self.witness.notes.earlier.clone();
+                let request = NodeRequest::ConfirmLeases { stores, boot_nonce: self.boot_nonce, earlier };
                 confirmation.in_flight.insert(number, to);
                 out.push(Effect::Request {
                     to,
@@ -86,7 +83,7 @@ impl<T: Copy> Leases<T> {
         self.count_confirmations(now, view, out);
     }
 
-    /// Returns whether a node has confirmed the present leases, and so knows no later state of these stores.
+    /// Returns whether a node has confirmed the present claim, and so knows no later state of these stores.
     pub(crate) fn is_confirmed_by(&self, node: NodeId) -> bool {
         self.confirmation.as_ref().is_some_and(|confirmation| confirmation.confirmed_by.contains(&node))
     }
@@ -123,7 +120,7 @@ impl<T: Copy> Leases<T> {
         }
     }
 
-    /// Handles the response to a request about leases.
+    /// Handles the response to a claim.
     pub(super) fn on_confirmation_response(
         &mut self,
         now: Instant,
@@ -145,11 +142,7 @@ impl<T: Copy> Leases<T> {
         if let PeerResponse::Leases { seen } = response {
             confirmation.in_flight.remove(&number);
             let own = self.boot_nonce;
-            let is_used = |store: &StoreLease| {
-                let same = |seen: &&LeaseSeen| seen.store.incarnation == store.incarnation;
-                let seen = seen.iter().find(same);
-                seen.is_some_and(|seen| seen.boot_nonce != own)
-            };
+            let is_used = |store: &Actor| seen.iter().any(|seen| seen.store == *store && seen.boot_nonce != own);
             let used: Vec<CellId> =
                 confirmation.stores.iter().filter(|(_, store)| is_used(store)).map(|(cell, _)| *cell).collect();
             if used.is_empty() && seen.len() == confirmation.stores.len() {
@@ -177,17 +170,18 @@ impl<T: Copy> Leases<T> {
         let Some(confirmation) = &mut self.confirmation else { return };
 
         let confirmed = confirmation.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
-        // The node that knows better need not be among the first to respond. So every lease waits for all nodes that
+        // The node that knows better need not be among the first to respond. So every claim waits for all nodes that
         // were asked, and the first one also for members that are not connected. After `RESPONSE_TIMEOUT` a majority
         // is enough.
         let is_complete = self.is_proven || confirmed == layout.members().len();
         let is_heard = confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
+        self.is_overdue |= !self.is_proven && confirmation.again_at <= now;
         if confirmation.has_response || confirmation.is_taken || !is_heard || confirmed < layout.majority() {
             return;
         }
 
         confirmation.has_response = true;
-        out.extend(confirmation.stores.iter().map(|(&cell, &lease)| Effect::Confirmed { cell, lease }));
+        self.is_overdue = false;
         if !std::mem::replace(&mut self.is_proven, true) {
             self.duplicate_claims.clear_duplicate();
             if view.metadata.is_superseded() {

@@ -6,7 +6,7 @@
 //! incarnation, and repeats its claim until it is alone.
 //! Source: docs/design/membership.md#two-processes-of-one-node. If no member can reach the older process, the
 //! clash is not detected (docs/decisions/0016).
-//! Invariants: only a process with confirmed leases can stop another one; a process that does not respond
+//! Invariants: only a process with a confirmed directory can stop another one; a process that does not respond
 //! within a second counts as ended.
 
 use shoal_protocol::id::NodeId;
@@ -48,9 +48,9 @@ impl<T> DuplicateClaims<T> {
 }
 
 impl<T: Copy> Leases<T> {
-    /// Responds to a node that asks whether it may mint under these leases.
+    /// Responds to a node that asks for a confirmation of its data directory.
     pub(super) fn claimed(&mut self, now: Instant, view: &LeasesView<'_>, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
-        if claim.stores.len().max(claim.held.len()) > STORES_COUNT_MAX || claim.earlier.len() > EARLIER_MAX {
+        if claim.stores.len() > STORES_COUNT_MAX || claim.earlier.len() > EARLIER_MAX {
             return out.push(claim.refuse(Refusal::Malformed));
         }
         if !view.stores.all()[&CellId::HOME].is_serving() {

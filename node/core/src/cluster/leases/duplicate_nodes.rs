@@ -4,7 +4,7 @@
 //! first one responds and its data was confirmed. The refused process serves no requests, forms no cluster and
 //! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
 //! empty or with copied disks, does not change the first one. (`copied_directories` covers those that get
-//! past this check and then claim the same leases.)
+//! past this check and then claim the same stores.)
 //! Source: docs/decisions/0040.
 //! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it
 //! accepts another one only if the first has given that confirmation up or cannot be asked.
@@ -50,6 +50,11 @@ impl DuplicateConnections {
     /// Returns whether this process must wait until another one of its node has ended.
     pub(super) fn is_refused(&self, now: Instant) -> bool {
         self.refused_until.is_some_and(|until| now < until)
+    }
+
+    /// Returns whether this process has ever heard of another one of its node.
+    pub(super) const fn was_seen(&self) -> bool {
+        self.has_own || self.refused_until.is_some()
     }
 
     /// Notes that a process asks for a confirmation. If it has given way before, it must be asked again.

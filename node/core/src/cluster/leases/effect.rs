@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::member::StoreLease;
 use shoal_protocol::peer::{NodeRequest, PeerResponse};
 use shoal_storage::CellId;
 
@@ -16,9 +15,7 @@ pub(crate) enum Effect<T> {
     Respond { to: T, response: PeerResponse },
     /// Write the notes to the home store. `Input::Persisted` follows.
     Persist(Bytes),
-    /// Let a store mint under this lease.
-    Confirmed { cell: CellId, lease: StoreLease },
-    /// The first leases of this incarnation are confirmed, so the data directory is not an outdated copy.
+    /// This incarnation is confirmed, so the data directory is not an outdated copy.
     Proven,
     /// Give the home store and the stores of these cells new incarnations.
     Renew(Vec<CellId>),
@@ -29,9 +26,9 @@ pub(crate) enum Effect<T> {
 /// The purpose of a request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseCheck {
-    /// This node needs its leases confirmed.
+    /// This node needs its data directory confirmed.
     Confirmation,
-    /// Another process of the asked node claims leases.
+    /// Another process of the asked node claims its stores.
     DuplicateClaim,
     /// Another process of the asked node wants to connect.
     DuplicateConnection,

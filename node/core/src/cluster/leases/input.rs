@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::id::{Lsn, NodeId};
+use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::layout::Layout;
-use shoal_protocol::member::StoreLease;
-use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::peer::{EarlierProcess, PeerResponse, Refusal};
 use shoal_storage::{CellId, Store};
 
 use super::{Effect, LeaseCheck};
@@ -17,9 +16,9 @@ pub(crate) enum Input<'a, T> {
     Started,
     /// The time of `Leases::next_deadline` may have come.
     Tick,
-    /// There is a new durable lease, a new layout, or a further reachable node.
+    /// There is a new durable incarnation, a new layout, or a further reachable node.
     Changed,
-    /// Another node asks whether it may mint under its leases.
+    /// Another node asks for a confirmation of its data directory.
     Claimed(Claim<T>),
     Response(LeaseCheck, LeaseResponse<'a>),
     /// A node cannot be reached any more.
@@ -38,17 +37,15 @@ pub(crate) enum Input<'a, T> {
     DuplicateSeen,
 }
 
-/// The request of a process to mint under these leases.
+/// The request of a process to continue these stores.
 #[derive(Debug)]
 pub(crate) struct Claim<T> {
     pub(crate) tag: T,
     pub(crate) from: NodeId,
-    pub(crate) stores: Vec<StoreLease>,
+    pub(crate) stores: Vec<Actor>,
     pub(crate) boot_nonce: u64,
     /// The processes that used its data directory before.
-    pub(crate) earlier: Vec<u64>,
-    /// The last synced lsn of each of its stores, in the order of the cells.
-    pub(crate) held: Vec<Lsn>,
+    pub(crate) earlier: Vec<EarlierProcess>,
 }
 
 impl<T: Copy> Claim<T> {

@@ -1,4 +1,4 @@
-//! Notes the leases that other nodes claim, and responds to each claim when its note is durable.
+//! Notes the processes that claim the stores of other nodes, and responds to each claim when its note is durable.
 //!
 //! Shape: at most one write of the notes is pending. A claim that adds a note meanwhile waits for the next one.
 
@@ -12,7 +12,7 @@ use shoal_protocol::time::Instant;
 use super::notes::{LeaseNotes, SEEN_COUNT_MAX};
 use super::{Claim, Effect};
 
-/// This node as the witness of other nodes' leases.
+/// This node as the witness of other nodes' claims.
 #[derive(Debug)]
 pub(super) struct Witness<T> {
     pub(super) notes: LeaseNotes,
@@ -38,22 +38,25 @@ impl<T: Copy> Witness<T> {
         Self { notes, positions_due: Instant(0), is_listed: false, is_writing: false, waiting: Vec::new() }
     }
 
-    /// Notes the leases of a claim that no other process disputes. The response follows when the note is
+    /// Notes a claim that no other process disputes. The response follows when the note is
     /// durable.
     pub(super) fn note_leases(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
         if self.notes.acked.is_beyond(&claim) {
             // The node's earlier process has acknowledged writes that this one lacks. A note under the
             // earlier process tells the claimant that its directory is an outdated copy.
-            let process = claim.earlier.last().copied().unwrap_or_default();
+            let process = claim.earlier.last().map_or(0, |process| process.boot_nonce);
             self.notes.keep(&claim.stores, process);
         } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_some() {
             self.notes.acked.forget_earlier(&claim);
         } else {
-            tracing::error!(limit = SEEN_COUNT_MAX, "the table of leases is full: refusing new stores");
+            tracing::error!(limit = SEEN_COUNT_MAX, "the table of other nodes' stores is full: refusing new stores");
             return out.push(claim.refuse(Refusal::overloaded(Resource::Memory)));
         }
-        let stores = claim.stores.into_iter().map(|store| store.incarnation).collect();
-        self.waiting.push(WaitingClaim { tag: claim.tag, stores, needs_next_write: self.notes.is_behind });
+        self.waiting.push(WaitingClaim {
+            tag: claim.tag,
+            stores: claim.stores,
+            needs_next_write: self.notes.is_behind,
+        });
         if !self.is_writing {
             self.write_notes(out);
         }

@@ -6,8 +6,6 @@
 //! but refuses to read, scan, watch and mint, so that it never calls a lost object absent. This ends when it has
 //! pulled everything that is missing (`steps`). It serves consistent keys only when all active layouts name it.
 //! Source: docs/design/layouts.md#catching-up.
-//! A process serves no requests before other nodes have confirmed its leases, because its directory may be an
-//! older copy.
 
 use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{Refusal, ReplicaRequest, StoreGeneration};
@@ -71,18 +69,14 @@ impl Rebalancing {
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(_) => self.is_synced(view),
         };
-        if may_be_served && self.is_open(view, partition) { Ok(()) } else { Err(Refusal::NotSynced) }
+        if may_be_served && !self.dropped.is_dropping(partition) { Ok(()) } else { Err(Refusal::NotSynced) }
     }
 
     /// Returns whether other nodes may compare their replicas of a partition with the one of this node.
     pub(crate) fn may_serve_anti_entropy(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
         let is_held = view.rings.is_some_and(|rings| rings.is_owner(view.me, partition));
-        let is_synced = (view.may_show_remains(partition) || self.is_synced(view)) && self.is_open(view, partition);
+        let is_open = view.is_proven && !self.dropped.is_dropping(partition);
+        let is_synced = (view.may_show_remains(partition) || self.is_synced(view)) && is_open;
         is_held && (is_synced || Rule::PullsFromSynced.is_broken())
-    }
-
-    /// Returns whether the partition is not being dropped, and the data directory is no older copy.
-    fn is_open(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
-        !self.dropped.is_dropping(partition) && view.is_proven
     }
 }

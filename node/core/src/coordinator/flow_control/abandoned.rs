@@ -74,6 +74,7 @@ impl<T: Copy> Coordinator<T> {
                     request,
                     partition: None,
                     tenant: Some(ended.reservation.account().tenant()),
+                    is_relaxed: false,
                     follows_bulk: false,
                     horizon: sent.horizon,
                     caller: ended.caller,

@@ -86,7 +86,11 @@ impl WorkerRun<'_> {
                 if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = &response {
                     self.note_ack(from, applied);
                 }
-                self.respond_to(cx, Requester::Coordinator { request_id: request, tenant: None }, response);
+                self.respond_to(
+                    cx,
+                    Requester::Coordinator { request_id: request, tenant: None, is_relaxed: false },
+                    response,
+                );
             }
             Some(CallId { owner: Owner::Proposer, number }) => {
                 if let PeerResponse::Voted(voted) = &response {

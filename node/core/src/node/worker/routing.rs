@@ -108,8 +108,18 @@ impl WorkerRun<'_> {
 
     /// Passes a request of the coordinator to a cell of this worker, or sends it.
     fn route_request(&mut self, cx: &mut StepContext<'_>, outgoing: OutgoingRequest<ClientTag>) {
-        let OutgoingRequest { to, request_id, deadline, request, partition, tenant, follows_bulk, horizon, caller } =
-            outgoing;
+        let OutgoingRequest {
+            to,
+            request_id,
+            deadline,
+            request,
+            partition,
+            tenant,
+            is_relaxed,
+            follows_bulk,
+            horizon,
+            caller,
+        } = outgoing;
         let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
         if is_read_repair && horizon != self.node.cluster.metadata.calendar().horizon {
             return;
@@ -120,13 +130,13 @@ impl WorkerRun<'_> {
             cx.out.push(Effect::Traced(Traced::RequestSent { request_id, to, what, caller }));
         }
 
-        let from = Requester::Coordinator { request_id, tenant };
+        let from = Requester::Coordinator { request_id, tenant, is_relaxed };
         if to != self.node.config.node || self.is_for_other_worker(partition, &request) {
             let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             return cx.out.push(Effect::Call {
                 to,
                 request: request_id,
-                call: PeerCall { tenant, follows_bulk, ..call },
+                call: PeerCall { tenant, is_relaxed, follows_bulk, ..call },
             });
         }
         if let Some(partition) = partition {

@@ -55,7 +55,7 @@ fn an_object_counts_once_however_often_it_is_written() {
 #[test]
 fn a_replica_that_reads_no_rows_flushes_heavy_objects_early_and_without_rest() {
     let mut bench = Bench::new();
-    let leases = StoreLeases { incarnation: Actor(9), dots_end: 0, lsns_end: u64::MAX };
+    let leases = StoreLeases { incarnation: Actor(9), lsns_end: u64::MAX };
     bench.replica.stored(bench.now, StoreDone::Leased(leases), &mut bench.out);
     let (weight, delta) = (1 << 20, field(1, 1).encode());
     for key in 1..=4 * (StoreBudget::default().bytes / weight) as u32 {

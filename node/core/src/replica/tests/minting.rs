@@ -1,35 +1,21 @@
 //! Operations without a session.
 
-use shoal_protocol::member::StoreLease;
-use shoal_storage::DOTS_BLOCK;
+use shoal_protocol::time::Day;
 
 use super::*;
 
 #[test]
-fn a_refused_operation_uses_no_dot_of_the_lease() {
+fn a_loss_replaces_the_actor_of_its_partition_and_a_failure_those_of_all() {
     let mut bench = Bench::new();
-    let leases = StoreLeases { dots_end: DOTS_BLOCK + 1, lsns_end: 1 << 20, ..bench.replica.store.leases() };
-    bench.replica.stored(bench.now, StoreDone::Leased(leases), &mut bench.out);
-    bench.replica.store.confirm_lease(StoreLease { incarnation: leases.incarnation, lease_end: leases.dots_end });
-    bench.replica.limits.object_bytes_max = 1 << 10;
+    let partitions = [PARTITION, Partition { index: 1, ..PARTITION }];
+    let actors = |bench: &Bench| partitions.map(|partition| bench.replica.minter.next(partition, Day(5)).actor);
 
-    let next_dots = [2_000, 10].map(|bytes| {
-        let operation = Box::new(Operation::Put { value: Value::json("1".repeat(bytes)) });
-        let (place, dated_after) = (place(1), Hlc::default());
-        bench.request(
-            HOG,
-            ReplicaRequest::Mint {
-                place,
-                operation,
-                expires_at: None,
-                observed: None,
-                dated_after,
-                is_blind: true,
-                offline: None,
-            },
-        );
-        bench.complete(&Object::default());
-        bench.replica.store.next_dot().n
-    });
-    assert_eq!(next_dots, [1, 2]);
+    let first = actors(&bench);
+    bench.replica.note_loss(PARTITION);
+    let second = actors(&bench);
+    assert!(second[0] != first[0] && second[1] == first[1]);
+
+    bench.replica.stored(bench.now, StoreDone::Failed(StoreFailure::Full), &mut bench.out);
+    let third = actors(&bench);
+    assert!((0..2).all(|index| ![first[index], second[index]].contains(&third[index])));
 }

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use super::access::http;
 use super::servers::Servers;
 
 const KEY: &str = "app/users/ada";
@@ -129,4 +130,29 @@ fn weak_and_sloppy_commands_need_no_quorum_for_their_read() {
     assert_eq!(servers.run(0, &["get", KEY, "--r", "2"]).ok(), "3\n");
     servers.run(0, &["del", KEY, "--w", "1"]).ok();
     assert!(servers.run(0, &["get", KEY, "--r", "2"]).err.contains("not_found"));
+}
+
+#[test]
+fn a_node_that_restarts_alone_is_ready_for_weak_writes_and_the_others_get_them() {
+    let mut servers = Servers::start_with(3, &[("SHOAL_AUTH", "off")]);
+    servers.until_held_by(&[0, 1, 2]);
+    servers.run(1, &["keyspace", "create", "app", "--conflict", "siblings"]).ok();
+    servers.run(0, &["put", KEY, "1", "--w", "3"]).ok();
+    for index in 0..3 {
+        servers.kill(index);
+    }
+    servers.start_again(0);
+    servers.until_says(0, &["status"], |status| status["not_serving_because"].to_string().contains("only weak"));
+
+    while http(&servers, "GET /readyz?exclude=peers", None, "").0 != 200 {}
+    assert_eq!(http(&servers, "GET /readyz", None, "").0, 503);
+    assert_eq!(http(&servers, "POST /v1/data/app/a/hits?w=1", None, r#"{"counter_add": 5}"#).0, 200);
+    servers.run(0, &["put", KEY, "2", "--w", "1"]).ok();
+
+    servers.start_again(1);
+    servers.start_again(2);
+    servers.until_held_by(&[0, 1, 2]);
+    servers.until_equal();
+    servers.kill(0);
+    assert_eq!([KEY, "app/a/hits"].map(|key| servers.run(1, &["get", key]).ok()), ["2\n", "5\n"]);
 }

@@ -23,7 +23,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::{Actor, ClusterId, NodeId, RequestId, ViewId};
-use shoal_protocol::member::{Member, Presence, StoreLease};
+use shoal_protocol::member::{Member, Presence};
 use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::WallTime;
 use shoal_server::auth::AccessConfig;
@@ -314,7 +314,7 @@ pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {
             advertise_peer: Vec::new(),
             advertise_client: Vec::new(),
             version: "test".to_owned(),
-            stores: vec![StoreLease { incarnation: Actor::incarnation(1), lease_end: 0 }],
+            stores: vec![Actor::incarnation(1)],
             boot_nonce: 1,
             layouts: Vec::new(),
             presence: Presence::Stays,

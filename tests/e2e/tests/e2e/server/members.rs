@@ -54,7 +54,7 @@ async fn a_node_that_was_stopped_properly_is_reported_as_left_and_can_return() {
     cluster.settled().await.unwrap();
 }
 
-/// Two nodes, each of which needs the other to confirm its lease.
+/// Two nodes, each of which needs the other to confirm its data directory.
 struct Two {
     a: RunningServer,
     b: Option<RunningServer>,
@@ -136,7 +136,7 @@ async fn a_restored_data_directory_is_detected_and_gets_a_new_incarnation() {
     let backup = tempfile::tempdir().unwrap();
     copy(&data, backup.path());
 
-    // The node mints more dots, so the other node knows dots that the backup lacks.
+    // The node runs again, so the other node knows a process that the backup lacks.
     let before = two.start_b().await.status().await.unwrap().incarnation;
     two.mint(two.b.as_ref().unwrap()).await;
     two.kill_b().await;

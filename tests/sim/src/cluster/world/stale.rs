@@ -7,8 +7,11 @@
 //! find what clients miss.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use shoal_core::replica::process_actor;
 use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::time::Instant;
 use shoal_storage::engine::Disk;
 
 use super::{Event, World};
@@ -19,7 +22,7 @@ use crate::cluster::disk::SimDisk;
 pub(super) struct Stale {
     /// The machine's disk as it was before its last start.
     older: Option<SimDisk>,
-    /// The nodes that confirmed leases of its process.
+    /// The nodes that confirmed its process.
     witnesses: BTreeSet<usize>,
     /// Set from the moment when an older disk was restored, until the machine continues as a new incarnation.
     restored: Option<Restored>,
@@ -28,6 +31,8 @@ pub(super) struct Stale {
     /// Nodes with a second process, and their incarnations when that process started.
     originals: BTreeMap<usize, Actor>,
     has_early_duplicate: bool,
+    /// When an older disk last served relaxed requests, because no majority could check it.
+    unchecked_at: Option<Instant>,
     /// The disks for `Act::Mount`, by machine.
     set_aside: BTreeMap<usize, SimDisk>,
     /// Nodes whose write-ahead logs were deleted.
@@ -64,7 +69,7 @@ impl World {
         }
     }
 
-    /// Records that a member has confirmed a process's leases. The member remembers them durably.
+    /// Records that a member has confirmed a process. The member remembers it durably.
     pub(super) fn has_seen(&mut self, witness: usize, node: usize) {
         if self.profile.loser == Some(node) {
             self.stale.witnesses.insert(witness);
@@ -140,6 +145,16 @@ impl World {
         self.stale.has_early_duplicate
     }
 
+    /// Returns whether a weak read that ends now may have been served from an older disk. A minute is longer than any read.
+    pub fn has_unchecked_disk(&self) -> bool {
+        self.stale.unchecked_at.is_some_and(|at| self.now.since(at) < Duration::from_secs(60))
+    }
+
+    /// Returns the actor of a machine's latest process.
+    pub fn actor(&self, node: usize) -> Actor {
+        process_actor(self.hosts[node].config.boot_nonce)
+    }
+
     /// Checks the nodes with a second process: the first process must still serve, as the same incarnation.
     pub(super) fn check_originals(&mut self) {
         for (node, incarnation) in std::mem::take(&mut self.stale.originals) {
@@ -166,7 +181,11 @@ impl World {
         let Some(process) = &self.hosts[node].process else { return };
         let incarnation = process.node.incarnation();
         let is_recognized_copy = is_copy && self.stale.copied != Some(incarnation);
-        if is_recognized_copy || process.node.status(self.now).serving.is_err() {
+        if is_recognized_copy {
+            return;
+        }
+        let status = process.node.status(self.now);
+        if !status.serves_relaxed {
             return;
         }
 
@@ -174,6 +193,8 @@ impl World {
             self.count("copies taken for their original");
             self.crash(node);
             self.hosts[node].is_lost = true;
+        } else if status.serving.is_err() {
+            self.stale.unchecked_at = Some(self.now);
         } else if let Some(Restored { began, witnesses }) = self.stale.restored.take()
             && began == Some(incarnation)
             && !witnesses.is_empty()

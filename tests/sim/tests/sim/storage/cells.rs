@@ -8,7 +8,7 @@ use shoal_storage::engine::{Disk, Engine, OpenError, OpenOptions};
 use shoal_storage::{CellId, CellPlace};
 use shoal_testkit::tier;
 
-/// Opens all stores of a node in order and returns the incarnations under which they mint.
+/// Opens all stores of a node in order and returns their incarnations.
 fn open_all(disk: &SimDisk, count: Option<u8>, first: u64) -> Result<Vec<Actor>, OpenError> {
     let mut next = first;
     let stores = prepare(disk, &options(), count, || {

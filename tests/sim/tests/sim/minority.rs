@@ -1,0 +1,113 @@
+//! Nodes without a majority take weak and sloppy writes, also after a restart. All times are virtual.
+
+use shoal_protocol::client::{DataRequest, Get, KeyspaceSpec, Operate, QuorumMode};
+use shoal_protocol::conditional::Change;
+use shoal_protocol::id::{KeyspaceId, ReplicationClass};
+use shoal_protocol::object::{Conflict, Operation, Patch, Value, View};
+use shoal_protocol::time::WallTime;
+use shoal_sim::cluster::faults::Act::{self, Boot, Crash, Mount, Snapshot};
+use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
+use shoal_storage::rules::Rule;
+
+const ADD: Operation = Operation::CounterAdd { by: 1 };
+const RESTART: &[Act] = &[Crash(0), Boot(0)];
+
+/// Performs the acts at once, and lets the cluster react.
+fn after(stage: &mut Stage, acts: &[Act]) {
+    for act in acts {
+        stage.act(act.clone());
+    }
+    stage.pause(20);
+}
+
+/// Writes through node 0 with one ack.
+fn write_weakly(stage: &mut Stage, keyspace: KeyspaceId, key: u32, operation: Operation) {
+    let operate = Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None };
+    stage.send(0, DataRequest::Operate(operate)).unwrap();
+}
+
+fn shown(stage: &mut Stage, keyspace: KeyspaceId, key: u32) -> View {
+    stage.read_through(1, keyspace, key).unwrap().view(Conflict::Siblings, WallTime(0))
+}
+
+#[test]
+fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
+    let mut stage = Stage::new(3);
+    let app = stage.create_as("app", KeyspaceSpec { conflict: Conflict::Lww, ..USUAL });
+    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass { n: 3, r: 1, w: 1 }, ..USUAL });
+    let put = |field: u32| (vec![format!("f{field}")], Operation::Put { value: Value::json("true") });
+    let fields = Operation::Patch(Patch::new((0..250).map(put).collect()).unwrap());
+
+    for (key, acts) in [(1, &[Crash(1), Crash(2)][..]), (2, RESTART)] {
+        after(&mut stage, acts);
+        for _ in 0..270 {
+            write_weakly(&mut stage, app, key, fields.clone());
+        }
+        write_weakly(&mut stage, app, 0, ADD);
+        stage.operate(0, one, 0, ADD).unwrap();
+        stage.read_through(0, one, 0).unwrap();
+        stage.send(0, DataRequest::Get(Get { place: Stage::place(app, 0), r: Some(1), min_ctx: None })).unwrap();
+    }
+    let alone = stage.status(0);
+    assert!(alone.serves_relaxed && alone.serving.is_err());
+
+    after(&mut stage, &[Crash(0), Boot(0), Boot(1), Boot(2)]);
+    stage.rest();
+    assert_eq!(stage.status(0).incarnation, alone.incarnation);
+    after(&mut stage, &[Crash(0)]);
+    assert_eq!([app, one].map(|keyspace| shown(&mut stage, keyspace, 0)), [View::Counter(2), View::Counter(2)]);
+    assert!((1..=2).all(|key| matches!(shown(&mut stage, app, key), View::Map(fields) if fields.len() == 250)));
+}
+
+/// Nodes 0 and 1 are a quorum of some keys, but no majority of the members.
+#[test]
+fn two_restarted_nodes_of_five_take_sloppy_writes_but_no_strict_ones_and_do_not_vote() {
+    let mut stage = Stage::new(5);
+    let sloppy = stage.create_as("sloppy", KeyspaceSpec { quorum: QuorumMode::Sloppy, ..USUAL });
+    let (app, core) = (stage.create_as("app", USUAL), stage.create_as("core", CONSISTENT));
+    after(&mut stage, &[Crash(0), Crash(1), Crash(2), Crash(3), Crash(4), Boot(0), Boot(1)]);
+
+    let taken: Vec<u32> = (0..20).filter(|key| stage.operate(0, sloppy, *key, ADD).is_ok()).collect();
+    assert!(taken.len() > 12, "nine keys of ten have a primary here: {taken:?}");
+
+    let increment = Change::Add { by: 1, least: None, most: None };
+    let serves = |stage: &mut Stage| {
+        [
+            (0..20).any(|key| stage.operate(0, app, key, ADD).is_ok()),
+            (0..20).any(|key| stage.read_through(0, app, key).is_ok()),
+            (0..20).any(|key| stage.decide(0, core, key, increment.clone()).is_ok()),
+        ]
+    };
+    assert_eq!(serves(&mut stage), [false; 3]);
+    Rule::break_only(Some(Rule::StrictNeedsConfirmation));
+    assert_eq!(serves(&mut stage), [true; 3]);
+    Rule::break_only(None);
+
+    after(&mut stage, &[Boot(2), Boot(3), Boot(4)]);
+    stage.rest();
+    assert!(taken.iter().all(|key| shown(&mut stage, sloppy, *key) == View::Counter(1)));
+}
+
+#[test]
+fn a_snapshot_that_has_written_alone_is_recognized_later_and_all_writes_count() {
+    let history = || {
+        let mut stage = Stage::new(3);
+        let app = stage.create_as("app", USUAL);
+        stage.act(Snapshot(0));
+        stage.operate(0, app, 0, ADD).unwrap();
+        stage.pause(10);
+        let before = stage.status(0).incarnation;
+
+        after(&mut stage, &[Crash(1), Crash(2), Mount(0), Boot(0)]);
+        write_weakly(&mut stage, app, 0, ADD);
+        after(&mut stage, RESTART);
+        after(&mut stage, &[Boot(1), Boot(2)]);
+        stage.pause(60);
+        assert_ne!(stage.status(0).incarnation, before);
+        shown(&mut stage, app, 0)
+    };
+    assert_eq!(history(), View::Counter(2));
+    Rule::break_only(Some(Rule::ActorsAreNew));
+    assert_eq!(history(), View::Counter(1));
+    Rule::break_only(None);
+}
