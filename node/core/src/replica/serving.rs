@@ -347,9 +347,13 @@ impl<T: Clone> Replica<T> {
         let is_write = matches!(cause, ApplyCause::Write | ApplyCause::Restore);
         // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
         let is_new_hint = is_hint_partition(partition) && tenant.is_some();
-        if is_new_hint && self.store.free_space() >= DiskSpace::Scarce && delta.is_removal() {
-            // A hint takes space whether or not it will remove anything.
-            self.last_space.grow(tenant, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
+        if is_new_hint && self.store.free_space() >= DiskSpace::Scarce {
+            if delta.is_removal() {
+                // A hint takes space whether or not it will remove anything.
+                self.last_space.grow(tenant, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
+            } else {
+                self.last_space.add(tenant, key, None, bytes.len())?;
+            }
         }
         if is_write || is_new_hint {
             check_actor(&delta, self.calendar)?;

@@ -177,7 +177,7 @@ impl HeldHints {
     }
 }
 
-/// With a full store of hints, a slot has far less than one object may have.
+/// With a full store of hints, a slot has about half of what one object may have.
 const SLOTS_COUNT: u128 = 1 << 16;
 
 #[cfg(test)]

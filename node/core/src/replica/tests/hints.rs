@@ -7,7 +7,17 @@ use super::*;
 
 #[test]
 fn while_space_is_scarce_a_principal_can_leave_few_removals_as_hints() {
-    let (mut bench, delta) = (Bench::new(), delta(1, &Operation::Delete, &Object::default()).encode());
+    check_share(&Operation::Delete);
+}
+
+#[test]
+fn while_space_is_scarce_hints_count_towards_the_share_of_their_principal() {
+    check_share(&Operation::Enable);
+}
+
+fn check_share(operation: &Operation) {
+    let (mut bench, delta) = (Bench::new(), delta(1, operation, &Object::default()).encode());
+    bench.replica.last_space.stores_count = 16;
     bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Scarce), &mut bench.out);
     let mut is_refused = |from, key| {
         bench.out.clear();
