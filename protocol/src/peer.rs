@@ -332,9 +332,9 @@ pub enum NodeRequest {
         /// The sender's cluster metadata.
         state: Bytes,
     },
-    /// Asks whether the sender's data directory is the latest state of its stores. Response: `Leases`, once the
+    /// Asks whether the sender's data directory is the latest state of its stores. Response: `Processes`, once the
     /// receiver has noted the sender's process durably (docs/design/membership.md#the-directory-check).
-    ConfirmLeases {
+    ConfirmDirectory {
         /// The incarnations of the sender's stores.
         stores: Vec<Actor>,
         /// Boot nonce of the sender's process.
@@ -447,9 +447,9 @@ pub enum PeerResponse {
         state: Bytes,
     },
     /// For each store in the request, the latest process that this node has seen. The note is durable here.
-    Leases {
+    Processes {
         /// In the order of the request.
-        seen: Vec<LeaseSeen>,
+        seen: Vec<ProcessSeen>,
     },
     /// The receiver's view of all members, itself included.
     Members(Vec<MemberStatus>),
@@ -545,7 +545,7 @@ pub struct EarlierProcess {
 
 /// The latest process of a store that a node has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseSeen {
+pub struct ProcessSeen {
     /// The store's incarnation.
     pub store: Actor,
     /// Boot nonce of that process.

@@ -2,9 +2,9 @@
 //!
 //! Source: docs/design/layouts.md. Failure detection is in the crate `shoal_gossip`.
 
+pub(crate) mod directory_check;
 pub(crate) mod groups;
 pub mod issuers;
-pub(crate) mod leases;
 pub mod metadata;
 pub mod quotas;
 pub(crate) mod rebalancing;

@@ -19,6 +19,7 @@ mod cluster;
 mod cluster_work;
 mod config;
 mod decommission;
+mod directory_check;
 mod effect;
 mod gc;
 mod hinted_handoff;
@@ -26,7 +27,6 @@ mod indexes;
 mod input;
 mod invariants;
 mod issuers;
-mod leases;
 mod lookups;
 mod membership;
 mod metadata;
@@ -61,11 +61,11 @@ use self::cells::Cells;
 use self::cluster::ClusterState;
 use self::cluster_work::ClusterWork;
 pub use self::config::{NodeConfig, NodeLimits};
+use self::directory_check::PROCESSES_BLOB;
 pub use self::effect::Effect;
 use self::gc::GC_BLOB;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::issuers::ISSUERS_BLOB;
-use self::leases::LEASES_BLOB;
 use self::lookups::Lookups;
 use self::repair::Repairs;
 pub(crate) use self::requester::Requester;
@@ -75,8 +75,8 @@ pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
 pub use self::workers::Addressed;
 use self::workers::Workers;
 use crate::admission::Budget;
-use crate::cluster::leases::Leases;
-pub use crate::cluster::leases::LeasesError;
+use crate::cluster::directory_check::DirectoryCheck;
+pub use crate::cluster::directory_check::NotesError;
 use crate::decommission::Decommission;
 use crate::gc::{RecordError, TombstoneGc};
 use crate::report::Gatherings;
@@ -136,7 +136,7 @@ pub enum StoredError {
     State(#[from] StateError),
     /// The notes on the processes of this node and of others.
     #[error(transparent)]
-    Leases(#[from] LeasesError),
+    DirectoryCheck(#[from] NotesError),
     /// The refill counts of partitions.
     #[error(transparent)]
     Refills(#[from] RefillsError),
@@ -175,7 +175,7 @@ pub struct Node {
     lookups: Lookups,
     measuring: quotas::Measuring,
     repairs: Repairs,
-    leases: Leases<PeerTag>,
+    directory_check: DirectoryCheck<PeerTag>,
     rebalancing: Rebalancing,
     tombstone_gc: TombstoneGc,
     decommission: Decommission,
@@ -215,7 +215,7 @@ impl Node {
         let metadata =
             ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
         let [refills, scrub, keys] = [REFILLS_BLOB, SCRUB_BLOB, ISSUERS_BLOB].map(|name| home.blobs.get(name).cloned());
-        let notes = home.blobs.get(LEASES_BLOB).cloned();
+        let notes = home.blobs.get(PROCESSES_BLOB).cloned();
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
         let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
         let tombstone_gc = TombstoneGc::open(config.limits.tombstone_gc, record, &flushed)?;
@@ -230,12 +230,12 @@ impl Node {
             store
         };
         let stores: Vec<Store> = (0..).map(CellId).zip(recovered).map(open).collect();
-        let leases = Leases::open(notes.as_deref(), config.boot_nonce, stores.iter().map(Store::synced).collect())?;
+        let directory_check =
+            DirectoryCheck::open(notes.as_deref(), config.boot_nonce, stores.iter().map(Store::synced).collect())?;
 
         // Create the modules.
-        let mut gossip_seed = [0; 32];
+        let (mut gossip_seed, mut repair_seed) = ([0; 32], [0; 32]);
         rng.fill_bytes(&mut gossip_seed);
-        let mut repair_seed = [0; 32];
         rng.fill_bytes(&mut repair_seed);
         let own = config.member(Vec::new(), Vec::new());
         let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
@@ -255,7 +255,7 @@ impl Node {
             lookups: Lookups::default(),
             measuring: Default::default(),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
-            leases,
+            directory_check,
             rebalancing: Rebalancing::default(),
             tombstone_gc,
             decommission: Decommission::default(),
@@ -280,7 +280,7 @@ impl Node {
         cells.iter().for_each(|cell| node.note_resumed_drop(&mut cx, *cell));
         node.route(cx);
         cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
-        node.notify_leases(now, crate::cluster::leases::Input::Started, out);
+        node.notify_directory(now, crate::cluster::directory_check::Input::Started, out);
         node.metadata_changed(now, out);
         node.describe(now, out);
         node.notify_metadata(now, MetadataInput::Tick, out);
@@ -330,7 +330,9 @@ impl Node {
                 self.cluster.peers.failed_seeds.remove(&seed);
                 self.notify_metadata(now, MetadataInput::SeedFound { seed, node }, out);
             }
-            Input::DuplicateNode => self.notify_leases(now, crate::cluster::leases::Input::RefusedAsDuplicate, out),
+            Input::DuplicateNode => {
+                self.notify_directory(now, crate::cluster::directory_check::Input::RefusedAsDuplicate, out)
+            }
             Input::IssuerKeys(fetched) => self.take_issuer_keys(fetched, out),
             Input::IssuerKeyMissing { url } => self.cluster.issuers.fetch_sooner(&url),
             Input::SeedFailed { seed, reason } => {
@@ -383,7 +385,7 @@ impl Node {
             self.cluster.issuers.next_deadline(),
             self.repairs.next_deadline(),
             self.handoff_deadline(),
-            self.leases.next_deadline(),
+            self.directory_check.next_deadline(),
             Some(self.tombstone_gc.next_deadline()),
             self.decommission.next_deadline(),
             self.gatherings.next_deadline(),
@@ -420,7 +422,7 @@ impl Node {
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::report::Input::Tick, out);
         }
-        self.notify_leases(now, crate::cluster::leases::Input::Tick, out);
+        self.notify_directory(now, crate::cluster::directory_check::Input::Tick, out);
         self.fetch_issuer_keys(now, out);
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);

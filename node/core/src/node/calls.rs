@@ -8,7 +8,7 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Now;
 
 use super::{Effect, Node};
-use crate::cluster::leases::{self, LeaseCheck, LeaseResponse};
+use crate::cluster::directory_check::{self, CheckPurpose, CheckResponse};
 use crate::paxos::ProposerInput;
 use crate::repair::RepairInput;
 use crate::report;
@@ -21,8 +21,8 @@ pub(super) enum Owner {
     /// The module `repair`. It numbers its requests itself.
     Repair,
     Metadata,
-    /// The module `leases` numbers the requests of this owner and of the next two.
-    Leases,
+    /// The module `directory_check` numbers the requests of this owner and of the next two.
+    DirectoryCheck,
     DuplicateClaims,
     DuplicateConnections,
     Lookups,
@@ -83,8 +83,9 @@ impl Node {
     /// Passes a peer's response to the module that sent the request.
     pub(super) fn on_peer_response(&mut self, now: Now, id: CallId, received: ReceivedResponse, out: &mut Vec<Effect>) {
         let (CallId { owner, number }, from) = (id, received.from);
-        let about_leases =
-            |check| leases::Input::Response(check, LeaseResponse { from, number, response: &received.response });
+        let about_check = |check| {
+            directory_check::Input::Response(check, CheckResponse { from, number, response: &received.response })
+        };
 
         match owner {
             Owner::Repair => self.repair(
@@ -93,9 +94,11 @@ impl Node {
                 out,
             ),
             Owner::Metadata => self.on_metadata_response(now, received, out),
-            Owner::Leases => self.notify_leases(now, about_leases(LeaseCheck::Confirmation), out),
-            Owner::DuplicateClaims => self.notify_leases(now, about_leases(LeaseCheck::DuplicateClaim), out),
-            Owner::DuplicateConnections => self.notify_leases(now, about_leases(LeaseCheck::DuplicateConnection), out),
+            Owner::DirectoryCheck => self.notify_directory(now, about_check(CheckPurpose::Confirmation), out),
+            Owner::DuplicateClaims => self.notify_directory(now, about_check(CheckPurpose::DuplicateClaim), out),
+            Owner::DuplicateConnections => {
+                self.notify_directory(now, about_check(CheckPurpose::DuplicateConnection), out)
+            }
             Owner::Lookups => self.on_lookup_response(now, received, out),
             Owner::Gatherings => {
                 self.run_operator(now, report::Input::Response { from, number, response: received.response }, out)
@@ -121,11 +124,11 @@ impl Node {
                     self.in_each_worker(now, out, |worker, cx| worker.run_proposer(cx, ProposerInput::PeerDown(node)));
                 }
                 Owner::Metadata => self.metadata_lost(now, node, out),
-                Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
+                Owner::DirectoryCheck => self.notify_directory(now, directory_check::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
-                // The leases were told above, and the response to a drain is ignored. Quotas look at their next tick.
+                // The directory check was told above, and the response to a drain is ignored. Quotas look at their next tick.
                 Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain | Owner::Quotas => {}
             }
         }
@@ -135,7 +138,7 @@ impl Node {
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
 const OWNERS: [Owner; 12] = [
     Owner::Metadata,
-    Owner::Leases,
+    Owner::DirectoryCheck,
     Owner::DuplicateClaims,
     Owner::DuplicateConnections,
     Owner::Lookups,

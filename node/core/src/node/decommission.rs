@@ -70,7 +70,7 @@ impl Node {
         let (now, view) = (cx.now.instant, self.decommission_view());
         // The peer may be the only node that knows this directory to be an old copy. It would drop what the copy lacks.
         let is_unconfirmed =
-            self.decommission.is_about_to_take_over(now, &view, from) && !self.leases.is_confirmed_by(from);
+            self.decommission.is_about_to_take_over(now, &view, from) && !self.directory_check.is_confirmed_by(from);
         is_unconfirmed || self.decommission.is_put_off(now, &view, from)
     }
 

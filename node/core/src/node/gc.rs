@@ -127,8 +127,8 @@ impl Node {
         StoreReadiness {
             incarnation: self.cells.incarnation(),
             cells_count: self.cells.count(),
-            is_proven: self.leases.is_proven(),
-            is_complete: self.leases.is_proven() && has_all && stores().all(Store::is_serving) && knows_hints,
+            is_proven: self.directory_check.is_proven(),
+            is_complete: self.directory_check.is_proven() && has_all && stores().all(Store::is_serving) && knows_hints,
             // A partition that is being dropped would count as behind, and be taken over.
             is_flushed: stores().all(|store| store.is_past_barrier() && store.dropping().next().is_none()),
             flushed: stores().map(Store::flushed_through).collect(),

@@ -126,7 +126,7 @@ impl Node {
     ) -> Result<Partition, Refusal> {
         let HintKey { target, place } = key;
         let class = self.class_of(place.keyspace)?;
-        if !(self.leases.is_proven() || (of.is_some() && self.serves_relaxed())) {
+        if !(self.directory_check.is_proven() || (of.is_some() && self.serves_relaxed())) {
             return Err(Refusal::NotSynced);
         }
         if self.presence() != Presence::Stays {

@@ -14,7 +14,7 @@ use shoal_protocol::time::{Instant, Now};
 use super::clocks::ClockReport;
 use super::{Effect, Node, Parcel, role};
 use crate::cluster::metadata::MetadataInput;
-use crate::cluster::{leases, rebalancing};
+use crate::cluster::{directory_check, rebalancing};
 use crate::repair::RepairInput;
 use crate::{decommission, gc};
 
@@ -75,7 +75,7 @@ impl Node {
                         boot_nonce,
                         "another process runs under this node's id: is its data directory a copy?"
                     );
-                    self.notify_leases(now, leases::Input::DuplicateSeen, out);
+                    self.notify_directory(now, directory_check::Input::DuplicateSeen, out);
                 }
                 Output::LeaveSpread => self.cluster.peers.has_left = true,
             }
@@ -127,7 +127,7 @@ impl Node {
 
         if is_alive && self.cluster.peers.alive.insert(node) {
             self.notify_metadata_of(now, node, out);
-            self.notify_leases(now, leases::Input::Changed, out);
+            self.notify_directory(now, directory_check::Input::Changed, out);
             self.run_decommission(now, decommission::Input::PeerReachable(node), out);
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);

@@ -21,7 +21,7 @@ use super::indexes::IndexClient;
 use super::work::StepContext;
 use super::{ClientTag, Effect, METADATA_BLOB, Node, PeerTag, SPREADING_BLOB, clients};
 use crate::cluster::metadata::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
-use crate::cluster::{leases, rebalancing};
+use crate::cluster::{directory_check, rebalancing};
 use crate::decommission;
 use crate::gc;
 
@@ -169,7 +169,7 @@ impl Node {
             // A node that has left must be searching for its rows before it says whether it may stop.
             self.run_rebalancing(now, rebalancing::Input::LayoutsChanged, out);
             self.run_decommission(now, decommission::Input::Changed, out);
-            self.notify_leases(now, leases::Input::Changed, out);
+            self.notify_directory(now, directory_check::Input::Changed, out);
             self.prune_pending_handoffs();
         }
 
@@ -203,7 +203,7 @@ impl Node {
         self.follow_repair_rate(now, out);
         self.follow_quotas(now.instant);
         self.follow_issuers();
-        self.notify_leases(now, leases::Input::MetadataChanged, out);
+        self.notify_directory(now, directory_check::Input::MetadataChanged, out);
         self.run_rebalancing(now, rebalancing::Input::Changed, out);
         self.run_gc(now, gc::Input::Changed, out);
     }

@@ -20,7 +20,7 @@ use shoal_storage::rules::Rule;
 use super::clocks::ClockReport;
 use super::work::{PassedWork, StepContext, refused};
 use super::{Node, PeerTag, Requester};
-use crate::cluster::leases::{self, Claim};
+use crate::cluster::directory_check::{self, Claim};
 use crate::cluster::metadata::MetadataRequest;
 use crate::decommission;
 use crate::replica::IncomingRequest;
@@ -73,7 +73,7 @@ impl Node {
         }
 
         if hello.member.node == self.config.node && hello.member.boot_nonce != self.config.boot_nonce {
-            return Err(if self.leases.is_proven() {
+            return Err(if self.directory_check.is_proven() {
                 RequestError::DuplicateNode { name: hello.member.name.clone() }
             } else {
                 RequestError::NotServing { reason: "another process of this node is starting, too".into() }
@@ -142,7 +142,7 @@ impl Node {
         let (now, out) = (cx.now, &mut *cx.out);
         let response = match request {
             NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced, trusted_wall } => {
-                synced.iter().for_each(|synced| self.leases.note_synced(synced));
+                synced.iter().for_each(|synced| self.directory_check.note_synced(synced));
                 let report = ClockReport { wall, agreed: agreed_wall, trusted: trusted_wall };
                 self.cluster.peers.clocks.heard(peer.from, report, now.instant);
                 self.follow_clocks(now.instant);
@@ -151,9 +151,9 @@ impl Node {
             NodeRequest::JoinMetadata { state } => {
                 return self.on_metadata_request(now, peer, MetadataRequest::Join(state), out);
             }
-            NodeRequest::ConfirmLeases { stores, boot_nonce, earlier } => {
+            NodeRequest::ConfirmDirectory { stores, boot_nonce, earlier } => {
                 let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier };
-                return self.notify_leases(now, leases::Input::Claimed(claim), out);
+                return self.notify_directory(now, directory_check::Input::Claimed(claim), out);
             }
             NodeRequest::NoteHandoff { target, partition, after } => {
                 self.on_handoff_notice(cx, target, partition, after)
@@ -215,7 +215,7 @@ impl Node {
             return Err(Refusal::NotSynced);
         }
         let is_relaxed = || from.is_relaxed() || Rule::StrictNeedsConfirmation.is_broken();
-        if !(self.leases.is_proven() || (is_relaxed() && self.serves_relaxed())) {
+        if !(self.directory_check.is_proven() || (is_relaxed() && self.serves_relaxed())) {
             return Err(Refusal::NotSynced);
         }
         self.rebalancing.check_may_serve(&self.rebalancing_view(), *partition, request, from.is_repair())
@@ -293,8 +293,8 @@ mod tests {
                 vec![incarnation],
                 vec![EarlierProcess { boot_nonce: original.node.config.boot_nonce, held: vec![held] }],
             );
-            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmLeases { stores, boot_nonce: 2, earlier }));
-            matches!(witness.peer_responses.last(), Some(PeerResponse::Leases { seen }) if seen[0].boot_nonce == 2)
+            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmDirectory { stores, boot_nonce: 2, earlier }));
+            matches!(witness.peer_responses.last(), Some(PeerResponse::Processes { seen }) if seen[0].boot_nonce == 2)
         };
         assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
     }

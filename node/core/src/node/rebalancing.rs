@@ -12,7 +12,7 @@ use super::cells::Cells;
 use super::cluster::ClusterState;
 use super::work::StepContext;
 use super::{Effect, Node, PeerTag};
-use crate::cluster::leases::Leases;
+use crate::cluster::directory_check::DirectoryCheck;
 use crate::cluster::rebalancing::{self, RebalancingView};
 use crate::decommission;
 use crate::repair::RepairInput;
@@ -46,7 +46,7 @@ impl Node {
     /// Passes an input to rebalancing, and performs the effects.
     pub(super) fn notify_rebalancing(&mut self, cx: &mut StepContext<'_>, input: rebalancing::Input) {
         let mut effects = Vec::new();
-        let view = view_of(self.config.node, &self.cluster, &self.cells, &self.leases);
+        let view = view_of(self.config.node, &self.cluster, &self.cells, &self.directory_check);
         self.rebalancing.handle(cx.now.instant, &view, input, &mut effects);
 
         for effect in effects {
@@ -72,7 +72,7 @@ impl Node {
     }
 
     pub(super) fn rebalancing_view(&self) -> RebalancingView<'_> {
-        view_of(self.config.node, &self.cluster, &self.cells, &self.leases)
+        view_of(self.config.node, &self.cluster, &self.cells, &self.directory_check)
     }
 
     /// Returns whether this node has all its data.
@@ -138,7 +138,12 @@ impl Node {
     }
 }
 
-fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, cells: &Cells, leases: &Leases<PeerTag>) -> RebalancingView<'a> {
+fn view_of<'a>(
+    me: NodeId,
+    cluster: &'a ClusterState,
+    cells: &Cells,
+    directory_check: &DirectoryCheck<PeerTag>,
+) -> RebalancingView<'a> {
     RebalancingView {
         me,
         incarnation: cells.incarnation(),
@@ -149,7 +154,7 @@ fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, cells: &Cells, leases: &Le
         alive: &cluster.peers.alive,
         suspects: &cluster.peers.suspects,
         is_renewing: cells.is_renewing(),
-        is_proven: leases.is_proven(),
+        is_proven: directory_check.is_proven(),
     }
 }
 

@@ -127,10 +127,10 @@ impl Node {
         ReportView {
             view: self.operator_view(),
             health: NodeHealth {
-                is_proven: self.leases.is_proven(),
+                is_proven: self.directory_check.is_proven(),
                 serves_relaxed: self.serves_relaxed(),
-                has_duplicate: self.leases.has_duplicate(),
-                waits_for_duplicate: self.leases.waits_for_duplicate(now),
+                has_duplicate: self.directory_check.has_duplicate(),
+                waits_for_duplicate: self.directory_check.waits_for_duplicate(now),
                 is_draining: self.decommission.is_draining(),
                 clock_ahead_ms: self.cluster.peers.clocks.is_off_by_ms(),
                 clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),

@@ -22,7 +22,7 @@ use super::rebalancing::PendingLists;
 use super::worker::WorkerWork;
 use super::{ClientTag, ConnectionId, Effect, Input, Node, PeerTag, Requester, WorkerId};
 use crate::cluster::metadata::MetadataInput;
-use crate::cluster::{leases, rebalancing};
+use crate::cluster::{directory_check, rebalancing};
 use crate::coordinator::Call;
 use crate::decommission;
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
@@ -104,8 +104,8 @@ pub(super) enum PassedWork {
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,
     pub(super) metadata_calls: MetadataCalls,
-    /// The pending write of the noted leases.
-    pub(super) leases_write: Option<PersistId>,
+    /// The pending write of the notes of the directory check.
+    pub(super) notes_write: Option<PersistId>,
     /// The pending write of the record of tombstone GC.
     pub(super) record_write: Option<PersistId>,
     pub(super) lists: PendingLists,
@@ -166,7 +166,7 @@ impl Node {
             ReplicaEffect::Leased => self.leased(cx.now, cell, cx.out),
             ReplicaEffect::Persisted(persist_id) => {
                 self.metadata_persisted(cx.now, persist_id, cx.out);
-                self.leases_persisted(cx.now, persist_id, cx.out);
+                self.notes_persisted(cx.now, persist_id, cx.out);
                 self.record_persisted(cx, persist_id);
             }
             ReplicaEffect::Failed(failure) => {
@@ -190,7 +190,7 @@ impl Node {
                 self.notify_rebalancing(cx, rebalancing::Input::StoreReopened);
                 if cell.is_home() {
                     self.persist_again(cx.out);
-                    self.notify_leases(cx.now, leases::Input::HomeReopened, cx.out);
+                    self.notify_directory(cx.now, directory_check::Input::HomeReopened, cx.out);
                 }
                 if damaged_records > 0 {
                     self.found_damaged(cell, damaged_records, cx.out);

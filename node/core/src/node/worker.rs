@@ -28,7 +28,7 @@ use super::calls::ReceivedResponse;
 use super::work::{PassedWork, StepContext, Work};
 use super::{ClientTag, Effect, Input, Node, PeerTag, Requester};
 use crate::admission::Budget;
-use crate::cluster::leases::Acked;
+use crate::cluster::directory_check::Acked;
 use crate::coordinator::{self, Coordinator, PendingHandoff};
 use crate::paxos::{Proposer, ProposerInput, StoredResultLimits};
 use crate::replica::{Replica, ReplicaEffect};
@@ -88,7 +88,7 @@ pub(super) struct WorkerState {
     pub(super) others: WorkerLoad,
     /// The requests of clients, and the requests to replicas that were made for clients.
     pub(super) requests_count: u64,
-    /// The acks of other nodes that the leases have not seen yet.
+    /// The acks of other nodes that the directory check has not seen yet.
     pub(super) acked: Acked,
     /// The pending handoffs that handoff has not seen yet, and when it must see them.
     pub(super) pending_handoffs: Vec<PendingHandoff>,

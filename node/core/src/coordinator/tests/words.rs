@@ -56,7 +56,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Indexes(_)
         | PeerResponse::Usage(_)
         | PeerResponse::Decided(_)
-        | PeerResponse::Leases { .. }
+        | PeerResponse::Processes { .. }
         | PeerResponse::Members(_)
         | PeerResponse::HandoffNoted
         | PeerResponse::Report(_)

@@ -1,6 +1,6 @@
 //! Decides when another node counts as linked: while every event loop has a link to the same process of it.
 //!
-//! Then each coordinator can ask that node, and all acks come from the process that the leases know.
+//! Then each coordinator can ask that node, and all acks come from the process that the directory check knows.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

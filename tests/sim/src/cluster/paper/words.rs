@@ -171,7 +171,7 @@ impl Tale {
             | PeerResponse::Indexes(_)
             | PeerResponse::Usage(_)
             | PeerResponse::Decided(_)
-            | PeerResponse::Leases { .. }
+            | PeerResponse::Processes { .. }
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)
             | PeerResponse::Report(_)

@@ -273,7 +273,7 @@ impl World {
                 return;
             }
             let response = codec::decode(&bytes).expect("a response survives the codec");
-            if matches!(response, PeerResponse::Leases { .. }) {
+            if matches!(response, PeerResponse::Processes { .. }) {
                 self.has_seen(from, to);
             }
             self.feed(to, Input::PeerResponse { from: node, request, response });

@@ -16,7 +16,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
-use super::{Claim, Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
+use super::{CheckPurpose, CheckResponse, Claim, DirectoryCheck, DirectoryView, Effect, GONE_AFTER};
 
 /// Claims that wait for the response of another process of the same node.
 #[derive(Debug)]
@@ -47,9 +47,15 @@ impl<T> DuplicateClaims<T> {
     }
 }
 
-impl<T: Copy> Leases<T> {
+impl<T: Copy> DirectoryCheck<T> {
     /// Responds to a node that asks for a confirmation of its data directory.
-    pub(super) fn claimed(&mut self, now: Instant, view: &LeasesView<'_>, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn claimed(
+        &mut self,
+        now: Instant,
+        view: &DirectoryView<'_>,
+        claim: Claim<T>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         if claim.stores.len() > STORES_COUNT_MAX || claim.earlier.len() > EARLIER_MAX {
             return out.push(claim.refuse(Refusal::Malformed));
         }
@@ -61,7 +67,7 @@ impl<T: Copy> Leases<T> {
         }
         self.duplicate_connections.note_claim(now, claim.from, claim.boot_nonce);
         if let Some(claim) = self.probe_duplicate(now, view, claim, out) {
-            self.witness.note_leases(claim, out);
+            self.witness.note_claim(claim, out);
         }
     }
 
@@ -69,41 +75,41 @@ impl<T: Copy> Leases<T> {
     fn probe_duplicate(
         &mut self,
         now: Instant,
-        view: &LeasesView<'_>,
+        view: &DirectoryView<'_>,
         claim: Claim<T>,
         out: &mut Vec<Effect<T>>,
     ) -> Option<Claim<T>> {
         if view.linked.get(&claim.from).is_none_or(|process| *process == claim.boot_nonce) {
             return Some(claim);
         }
-        let number = self.probe_process(LeaseCheck::DuplicateClaim, claim.from, out);
+        let number = self.probe_process(CheckPurpose::DuplicateClaim, claim.from, out);
         self.duplicate_claims.disputed.insert(number, (claim, now + GONE_AFTER));
         None
     }
 
     /// Responds to another node that asks whether this process still runs.
-    fn respond_to_probe(&mut self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
+    fn respond_to_probe(&mut self, view: &DirectoryView<'_>, claim: &Claim<T>) -> Effect<T> {
         if !self.is_proven() || view.metadata.is_superseded() {
             // That node will confirm the other process now, and one node must not count for both.
             self.forget_confirmation(claim.from);
             return claim.refuse(Refusal::NotSynced);
         }
-        let response = PeerResponse::Leases { seen: Vec::new() };
+        let response = PeerResponse::Processes { seen: Vec::new() };
         Effect::Respond { to: claim.tag, response }
     }
 
     /// Handles the response to a request of `probe_duplicate`.
-    pub(super) fn on_claim_probe_response(&mut self, received: LeaseResponse<'_>, out: &mut Vec<Effect<T>>) {
-        let LeaseResponse { from, number, response } = received;
+    pub(super) fn on_claim_probe_response(&mut self, received: CheckResponse<'_>, out: &mut Vec<Effect<T>>) {
+        let CheckResponse { from, number, response } = received;
         let disputed = &mut self.duplicate_claims.disputed;
         if disputed.get(&number).is_none_or(|(claim, _)| claim.from != from) {
             return;
         }
         let Some((claim, _)) = disputed.remove(&number) else { return };
-        if matches!(response, PeerResponse::Leases { .. }) {
+        if matches!(response, PeerResponse::Processes { .. }) {
             out.push(claim.refuse(Refusal::Taken));
         } else {
-            self.witness.note_leases(claim, out);
+            self.witness.note_claim(claim, out);
         }
     }
 
@@ -111,12 +117,12 @@ impl<T: Copy> Leases<T> {
     pub(super) fn expire_claim_probes(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
         let disputed = &mut self.duplicate_claims.disputed;
         let gone = disputed.take_if(|_, (_, until)| *until <= now);
-        gone.into_iter().for_each(|(_, (claim, _))| self.witness.note_leases(claim, out));
+        gone.into_iter().for_each(|(_, (claim, _))| self.witness.note_claim(claim, out));
     }
 
     /// Handles the news that another process of this node is running. These stores will lack the writes that
     /// it takes from now on, so they get new incarnations.
-    pub(super) fn found_duplicate(&mut self, view: &LeasesView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
+    pub(super) fn found_duplicate(&mut self, view: &DirectoryView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
         if !std::mem::replace(&mut self.duplicate_claims.has_own, true) {
             tracing::error!(
                 %witness,

@@ -1,4 +1,4 @@
-//! Inputs of `Leases`, and the parts of the node that it reads.
+//! Inputs of `DirectoryCheck`, and the parts of the node that it reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,20 +7,20 @@ use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{EarlierProcess, PeerResponse, Refusal};
 use shoal_storage::{CellId, Store};
 
-use super::{Effect, LeaseCheck};
+use super::{CheckPurpose, Effect};
 use crate::cluster::metadata::ClusterMetadata;
 
 #[derive(Debug)]
 pub(crate) enum Input<'a, T> {
     /// The process has started.
     Started,
-    /// The time of `Leases::next_deadline` may have come.
+    /// The time of `DirectoryCheck::next_deadline` may have come.
     Tick,
     /// There is a new durable incarnation, a new layout, or a further reachable node.
     Changed,
     /// Another node asks for a confirmation of its data directory.
     Claimed(Claim<T>),
-    Response(LeaseCheck, LeaseResponse<'a>),
+    Response(CheckPurpose, CheckResponse<'a>),
     /// A node cannot be reached any more.
     PeerDown(NodeId),
     /// The last `Effect::Persist` is durable.
@@ -56,14 +56,14 @@ impl<T: Copy> Claim<T> {
 
 /// Another node's response to an `Effect::Request`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LeaseResponse<'a> {
+pub(crate) struct CheckResponse<'a> {
     pub(crate) from: NodeId,
     pub(crate) number: u64,
     pub(crate) response: &'a PeerResponse,
 }
 
-/// The parts of the node that `Leases` reads.
-pub(crate) struct LeasesView<'a> {
+/// The parts of the node that `DirectoryCheck` reads.
+pub(crate) struct DirectoryView<'a> {
     pub(crate) me: NodeId,
     /// This node's name, for the log.
     pub(crate) name: &'a str,
@@ -79,7 +79,7 @@ pub(crate) struct LeasesView<'a> {
     pub(crate) is_renewing: bool,
 }
 
-impl LeasesView<'_> {
+impl DirectoryView<'_> {
     pub(super) fn all_cells(&self) -> Vec<CellId> {
         self.stores.all().into_keys().collect()
     }

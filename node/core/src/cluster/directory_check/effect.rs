@@ -1,4 +1,4 @@
-//! Effects of `Leases`, which the node performs.
+//! Effects of `DirectoryCheck`, which the node performs.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use shoal_storage::CellId;
 #[derive(Debug)]
 pub(crate) enum Effect<T> {
     /// Ask another node. `Input::Response` follows with this check and number.
-    Request { to: NodeId, check: LeaseCheck, number: u64, within: Duration, request: NodeRequest },
+    Request { to: NodeId, check: CheckPurpose, number: u64, within: Duration, request: NodeRequest },
     /// Respond to a claim.
     Respond { to: T, response: PeerResponse },
     /// Write the notes to the home store. `Input::Persisted` follows.
@@ -25,7 +25,7 @@ pub(crate) enum Effect<T> {
 
 /// The purpose of a request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseCheck {
+pub(crate) enum CheckPurpose {
     /// This node needs its data directory confirmed.
     Confirmation,
     /// Another process of the asked node claims its stores.

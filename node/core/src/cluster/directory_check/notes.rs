@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::member::EARLIER_MAX;
-use shoal_protocol::peer::{EarlierProcess, LeaseSeen, PeerResponse};
+use shoal_protocol::peer::{EarlierProcess, PeerResponse, ProcessSeen};
 use shoal_protocol::sorted::SortedMap;
 use shoal_storage::rules::Rule;
 
 use super::acked::Acked;
 
 #[derive(Debug, Default)]
-pub(super) struct LeaseNotes {
+pub(super) struct WitnessNotes {
     /// The processes that used this data directory before this one, the latest last. Each has its own end, because
     /// the writes of an unconfirmed process would hide a gap before it.
     pub(super) earlier: Vec<EarlierProcess>,
     boot_nonce: u64,
-    seen: SortedMap<Actor, LeaseSeen>,
+    seen: SortedMap<Actor, ProcessSeen>,
     pub(super) acked: Acked,
     /// Whether a process was noted since the last write began.
     pub(super) is_behind: bool,
@@ -29,7 +29,7 @@ pub(super) struct LeaseNotes {
 /// The notes cannot be read, because they are damaged or a newer version wrote them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("notes of the directory check: {reason}")]
-pub struct LeasesError {
+pub struct NotesError {
     reason: String,
 }
 
@@ -37,14 +37,14 @@ pub struct LeasesError {
 struct StoredNotes {
     earlier: Vec<EarlierProcess>,
     last: Option<u64>,
-    seen: Vec<LeaseSeen>,
+    seen: Vec<ProcessSeen>,
     acked: Acked,
 }
 
-impl LeaseNotes {
+impl WitnessNotes {
     /// Decodes the blob that a store has kept (`None`: there is none yet), and lists this process in it.
-    pub(super) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, LeasesError> {
-        let damaged = |reason: String| LeasesError { reason };
+    pub(super) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, NotesError> {
+        let damaged = |reason: String| NotesError { reason };
         let StoredNotes { mut earlier, last, seen, acked } = match stored.map(<[u8]>::split_first) {
             None => StoredNotes::default(),
             Some(None) => return Err(damaged("empty".into())),
@@ -77,9 +77,9 @@ impl LeaseNotes {
             return None;
         }
         for &store in stores {
-            let goes_on = |seen: &LeaseSeen| earlier.iter().any(|process| process.boot_nonce == seen.boot_nonce);
+            let goes_on = |seen: &ProcessSeen| earlier.iter().any(|process| process.boot_nonce == seen.boot_nonce);
             if self.seen.get(&store).is_none_or(goes_on) {
-                self.seen.insert(store, LeaseSeen { store, boot_nonce });
+                self.seen.insert(store, ProcessSeen { store, boot_nonce });
                 self.is_behind = true;
             }
         }
@@ -91,13 +91,13 @@ impl LeaseNotes {
         for &store in stores {
             self.seen.or_insert_with(store, || {
                 self.is_behind = true;
-                LeaseSeen { store, boot_nonce }
+                ProcessSeen { store, boot_nonce }
             });
         }
     }
 
     pub(super) fn seen(&self, stores: &[Actor]) -> PeerResponse {
-        PeerResponse::Leases { seen: stores.iter().filter_map(|store| self.seen.get(store)).copied().collect() }
+        PeerResponse::Processes { seen: stores.iter().filter_map(|store| self.seen.get(store)).copied().collect() }
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     /// Processes 8 and 9 run on a directory that was restored from a time before process 7.
     #[test]
     fn a_noted_process_is_replaced_only_by_one_that_lists_it() {
-        let mut notes = LeaseNotes::default();
+        let mut notes = WitnessNotes::default();
         for (process, listed, noted) in
             [(7, vec![6], 7), (8, vec![6], 7), (9, vec![6, 8], 7), (10, vec![6, 7], 10), (7, vec![6], 10)]
         {
@@ -132,28 +132,28 @@ mod tests {
     fn a_directory_lists_its_latest_processes_each_with_the_end_that_the_next_one_found() {
         let mut stored = None;
         for process in 0..300 {
-            stored = Some(LeaseNotes::open(stored.as_deref(), process, vec![Lsn(process)]).unwrap().bytes());
+            stored = Some(WitnessNotes::open(stored.as_deref(), process, vec![Lsn(process)]).unwrap().bytes());
         }
-        let notes = LeaseNotes::open(stored.as_deref(), 300, vec![Lsn(300)]).unwrap();
+        let notes = WitnessNotes::open(stored.as_deref(), 300, vec![Lsn(300)]).unwrap();
         assert_eq!(notes.earlier, earlier(&Vec::from_iter(300 - EARLIER_MAX as u64..300)));
     }
 
     #[test]
     fn notes_survive_encoding_and_a_damaged_blob_is_refused() {
-        let mut notes = LeaseNotes::default();
+        let mut notes = WitnessNotes::default();
         notes.note(&[Actor(9), Actor(2)], 7, &[]).unwrap();
         let bytes = notes.bytes();
-        let again = LeaseNotes::open(Some(&bytes), 1, Vec::new()).unwrap();
+        let again = WitnessNotes::open(Some(&bytes), 1, Vec::new()).unwrap();
         assert_eq!(again.seen, notes.seen);
-        assert!(LeaseNotes::open(None, 1, Vec::new()).unwrap().seen.is_empty());
+        assert!(WitnessNotes::open(None, 1, Vec::new()).unwrap().seen.is_empty());
         for damaged in [&[][..], &[9], &bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
-            LeaseNotes::open(Some(damaged), 1, Vec::new()).unwrap_err();
+            WitnessNotes::open(Some(damaged), 1, Vec::new()).unwrap_err();
         }
     }
 
     #[test]
     fn more_stores_than_the_limit_are_not_noted() {
-        let mut notes = LeaseNotes::default();
+        let mut notes = WitnessNotes::default();
         for n in 0..SEEN_COUNT_MAX as u64 {
             notes.note(&[Actor(n)], 7, &[]).unwrap();
         }

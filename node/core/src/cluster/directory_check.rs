@@ -39,16 +39,16 @@ pub(crate) use self::acked::Acked;
 use self::confirmation::Confirmation;
 use self::copied_directories::DuplicateClaims;
 use self::duplicate_nodes::DuplicateConnections;
-pub(crate) use self::effect::{Effect, LeaseCheck};
-pub(crate) use self::input::{Claim, Input, LeaseResponse, LeasesView, OwnStores};
-use self::notes::LeaseNotes;
-pub use self::notes::LeasesError;
+pub(crate) use self::effect::{CheckPurpose, Effect};
+pub(crate) use self::input::{CheckResponse, Claim, DirectoryView, Input, OwnStores};
+pub use self::notes::NotesError;
+use self::notes::WitnessNotes;
 use self::witness::Witness;
 
 /// The notes on other nodes, and the claim of this one. `T` is the caller's name for a request
 /// of another node.
 #[derive(Debug)]
-pub(crate) struct Leases<T> {
+pub(crate) struct DirectoryCheck<T> {
     /// The random number that identifies this process.
     boot_nonce: u64,
     witness: Witness<T>,
@@ -64,13 +64,13 @@ pub(crate) struct Leases<T> {
     requests_count: u64,
 }
 
-impl<T: Copy> Leases<T> {
+impl<T: Copy> DirectoryCheck<T> {
     /// Opens the notes from the blob that the home store has kept, if any. `held` is how far each store is synced.
     /// The first input must be `Started`.
-    pub(crate) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, LeasesError> {
+    pub(crate) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, NotesError> {
         Ok(Self {
             boot_nonce,
-            witness: Witness::new(LeaseNotes::open(stored, boot_nonce, held)?),
+            witness: Witness::new(WitnessNotes::open(stored, boot_nonce, held)?),
             confirmation: None,
             is_proven: false,
             is_overdue: false,
@@ -84,7 +84,7 @@ impl<T: Copy> Leases<T> {
     pub(crate) fn handle(
         &mut self,
         now: Instant,
-        view: &LeasesView<'_>,
+        view: &DirectoryView<'_>,
         input: Input<'_, T>,
         out: &mut Vec<Effect<T>>,
     ) {
@@ -101,11 +101,11 @@ impl<T: Copy> Leases<T> {
             }
             Input::Changed => self.confirm(now, view, out),
             Input::Claimed(claim) => self.claimed(now, view, claim, out),
-            Input::Response(LeaseCheck::Confirmation, response) => {
+            Input::Response(CheckPurpose::Confirmation, response) => {
                 self.on_confirmation_response(now, view, response, out)
             }
-            Input::Response(LeaseCheck::DuplicateClaim, response) => self.on_claim_probe_response(response, out),
-            Input::Response(LeaseCheck::DuplicateConnection, response) => self.on_connection_probe_response(response),
+            Input::Response(CheckPurpose::DuplicateClaim, response) => self.on_claim_probe_response(response, out),
+            Input::Response(CheckPurpose::DuplicateConnection, response) => self.on_connection_probe_response(response),
             Input::PeerDown(node) => {
                 self.forget_confirmation(node);
                 self.duplicate_claims.lose(node);
@@ -169,10 +169,10 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Asks the connected process of a node whether it still runs. Returns the number of the request.
-    fn probe_process(&mut self, check: LeaseCheck, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
+    fn probe_process(&mut self, check: CheckPurpose, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
         // A claim without stores asks only this.
         let request =
-            NodeRequest::ConfirmLeases { stores: Vec::new(), boot_nonce: self.boot_nonce, earlier: Vec::new() };
+            NodeRequest::ConfirmDirectory { stores: Vec::new(), boot_nonce: self.boot_nonce, earlier: Vec::new() };
         let number = self.next_number();
         out.push(Effect::Request { to, check, number, within: GONE_AFTER, request });
         number

@@ -19,7 +19,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
-use super::{Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
+use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect, GONE_AFTER};
 
 /// The checks of processes that share a node's id.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl DuplicateConnections {
     }
 }
 
-impl<T: Copy> Leases<T> {
+impl<T: Copy> DirectoryCheck<T> {
     /// Checks whether a process may connect to this node.
     ///
     /// # Errors
@@ -80,7 +80,7 @@ impl<T: Copy> Leases<T> {
     pub(crate) fn accept_process(
         &mut self,
         now: Instant,
-        view: &LeasesView<'_>,
+        view: &DirectoryView<'_>,
         member: &Member,
         out: &mut Vec<Effect<T>>,
     ) -> Result<(), RequestError> {
@@ -108,7 +108,7 @@ impl<T: Copy> Leases<T> {
             Some(Inquiry { stays: None, .. }) => Err(not_yet(PROBING)),
             Some(Inquiry { stays: Some(_), .. }) | None => {
                 // If another process uses the address by now, this request ends the connection at once.
-                let number = self.probe_process(LeaseCheck::DuplicateConnection, node, out);
+                let number = self.probe_process(CheckPurpose::DuplicateConnection, node, out);
                 self.duplicate_connections
                     .in_flight
                     .insert(node, Inquiry { process: linked, number, at: now, stays: None });
@@ -118,16 +118,16 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Handles the response to a request of `accept_process`.
-    pub(super) fn on_connection_probe_response(&mut self, received: LeaseResponse<'_>) {
-        let LeaseResponse { from, number, response } = received;
+    pub(super) fn on_connection_probe_response(&mut self, received: CheckResponse<'_>) {
+        let CheckResponse { from, number, response } = received;
         let inquiry = self.duplicate_connections.in_flight.get_mut(&from).filter(|inquiry| inquiry.number == number);
         if let Some(inquiry) = inquiry {
-            inquiry.stays = Some(matches!(response, PeerResponse::Leases { .. }));
+            inquiry.stays = Some(matches!(response, PeerResponse::Processes { .. }));
         }
     }
 
     /// Handles the refusal of another node, which is connected to another process of this node.
-    pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &LeasesView<'_>) {
+    pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &DirectoryView<'_>) {
         if self.is_proven() {
             let is_linked = |node: &&NodeId| **node == view.me || view.linked.contains_key(*node);
             if view.layout.is_none_or(|layout| layout.members().iter().filter(is_linked).count() >= layout.majority()) {
@@ -147,7 +147,7 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Gives up this node's stores if the cluster metadata says that their data no longer counts.
-    pub(super) fn check_own_store(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn check_own_store(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         if view.is_renewing {
             return;
         }
@@ -164,7 +164,7 @@ impl<T: Copy> Leases<T> {
     /// this directory was restored from an older copy. The stores here may lack writes that the other one has
     /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
     /// two processes would replace each other for ever.
-    fn found_superseded(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    fn found_superseded(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         // While the layout still names this store, the other one has not voted. So this one has all votes of the node,
         // unless the witnesses find it outdated.
         let own = view.stores.all()[&CellId::HOME].leases().incarnation;

@@ -11,7 +11,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, CellPlace};
 
-use super::{Effect, LeaseCheck, LeaseResponse, Leases, LeasesView};
+use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect};
 
 /// The request that checks this node's data directory.
 #[derive(Debug)]
@@ -32,10 +32,10 @@ impl Confirmation {
     }
 }
 
-impl<T: Copy> Leases<T> {
+impl<T: Copy> DirectoryCheck<T> {
     /// Asks all reachable nodes to confirm this node's stores, except those that were asked about the same
     /// ones already. Only the layout's members count, but any node may know of a later state.
-    pub(super) fn confirm(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn confirm(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         if view.layout.is_none() {
             return;
         }
@@ -67,11 +67,11 @@ impl<T: Copy> Leases<T> {
                 let number = self.next_number();
                 let stores = confirmation.stores.values().copied().collect();
                 let earlier = self.witness.notes.earlier.clone();
-                let request = NodeRequest::ConfirmLeases { stores, boot_nonce: self.boot_nonce, earlier };
+                let request = NodeRequest::ConfirmDirectory { stores, boot_nonce: self.boot_nonce, earlier };
                 confirmation.in_flight.insert(number, to);
                 out.push(Effect::Request {
                     to,
-                    check: LeaseCheck::Confirmation,
+                    check: CheckPurpose::Confirmation,
                     number,
                     within: RESPONSE_TIMEOUT,
                     request,
@@ -89,7 +89,7 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Asks the nodes again that have not responded in time.
-    pub(super) fn tick(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn tick(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         if self.next_deadline().is_none_or(|at| at > now) {
             return;
         }
@@ -106,7 +106,7 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Asks all nodes again, including those that have responded.
-    pub(super) fn restart_confirmation(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn restart_confirmation(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         self.confirmation = None;
         self.confirm(now, view, out);
     }
@@ -124,11 +124,11 @@ impl<T: Copy> Leases<T> {
     pub(super) fn on_confirmation_response(
         &mut self,
         now: Instant,
-        view: &LeasesView<'_>,
-        received: LeaseResponse<'_>,
+        view: &DirectoryView<'_>,
+        received: CheckResponse<'_>,
         out: &mut Vec<Effect<T>>,
     ) {
-        let LeaseResponse { from, number, response } = received;
+        let CheckResponse { from, number, response } = received;
         let Some(confirmation) = &mut self.confirmation else { return };
         if confirmation.in_flight.get(&number) != Some(&from) {
             return;
@@ -139,7 +139,7 @@ impl<T: Copy> Leases<T> {
         }
 
         // After any other refusal the node counts as asked, until the request is repeated.
-        if let PeerResponse::Leases { seen } = response {
+        if let PeerResponse::Processes { seen } = response {
             confirmation.in_flight.remove(&number);
             let own = self.boot_nonce;
             let is_used = |store: &Actor| seen.iter().any(|seen| seen.store == *store && seen.boot_nonce != own);
@@ -162,7 +162,7 @@ impl<T: Copy> Leases<T> {
         }
     }
 
-    fn count_confirmations(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    fn count_confirmations(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         if self.waits_for_duplicate(now) {
             return;
         }

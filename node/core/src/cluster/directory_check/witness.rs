@@ -9,13 +9,13 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
-use super::notes::{LeaseNotes, SEEN_COUNT_MAX};
+use super::notes::{SEEN_COUNT_MAX, WitnessNotes};
 use super::{Claim, Effect};
 
 /// This node as the witness of other nodes' claims.
 #[derive(Debug)]
 pub(super) struct Witness<T> {
-    pub(super) notes: LeaseNotes,
+    pub(super) notes: WitnessNotes,
     /// The earliest time at which the notes are written for the sake of new positions.
     positions_due: Instant,
     /// Whether the durable notes list this process.
@@ -34,13 +34,13 @@ struct WaitingClaim<T> {
 }
 
 impl<T: Copy> Witness<T> {
-    pub(super) fn new(notes: LeaseNotes) -> Self {
+    pub(super) fn new(notes: WitnessNotes) -> Self {
         Self { notes, positions_due: Instant(0), is_listed: false, is_writing: false, waiting: Vec::new() }
     }
 
     /// Notes a claim that no other process disputes. The response follows when the note is
     /// durable.
-    pub(super) fn note_leases(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn note_claim(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
         if self.notes.acked.is_beyond(&claim) {
             // The node's earlier process has acknowledged writes that this one lacks. A note under the
             // earlier process tells the claimant that its directory is an outdated copy.

@@ -1,4 +1,4 @@
-//! Connects `crate::cluster::leases` with this node's stores and with other nodes, and gives stores new incarnations.
+//! Connects `crate::cluster::directory_check` with this node's stores and with other nodes, and gives stores new incarnations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::calls::{CallId, Owner};
 use super::cells::Cells;
 use super::cluster::ClusterState;
 use super::{Effect, Node, NodeConfig, PeerTag};
-use crate::cluster::leases::{self, LeaseCheck, LeasesView, OwnStores};
+use crate::cluster::directory_check::{self, CheckPurpose, DirectoryView, OwnStores};
 use crate::cluster::metadata::MetadataInput;
 use crate::cluster::rebalancing;
 
@@ -27,44 +27,49 @@ impl Node {
     pub fn greet(&mut self, now: Now, hello: &PeerHello, out: &mut Vec<Effect>) -> Result<(), RequestError> {
         self.check_peer(hello)?;
         let mut effects = Vec::new();
-        let view = leases_view(&self.config, &self.cluster, &self.cells);
-        let accepted = self.leases.accept_process(now.instant, &view, &hello.member, &mut effects);
-        self.perform_leases(now, effects, out);
+        let view = directory_view(&self.config, &self.cluster, &self.cells);
+        let accepted = self.directory_check.accept_process(now.instant, &view, &hello.member, &mut effects);
+        self.perform_directory(now, effects, out);
         accepted
     }
 
     /// Returns whether this node serves relaxed requests, whether or not its data directory is confirmed.
     pub(super) fn serves_relaxed(&self) -> bool {
-        self.leases.is_proven() || (self.leases.lacks_majority() && self.is_synced())
+        self.directory_check.is_proven() || (self.directory_check.lacks_majority() && self.is_synced())
     }
 
     /// Passes an input to the check, and performs the effects.
-    pub(super) fn notify_leases(&mut self, now: Now, input: leases::Input<'_, PeerTag>, out: &mut Vec<Effect>) {
-        self.worker_ids().for_each(|id| self.leases.take_acks(&mut self.workers.get_mut(id).acked));
+    pub(super) fn notify_directory(
+        &mut self,
+        now: Now,
+        input: directory_check::Input<'_, PeerTag>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.worker_ids().for_each(|id| self.directory_check.take_acks(&mut self.workers.get_mut(id).acked));
         let mut effects = Vec::new();
-        let view = leases_view(&self.config, &self.cluster, &self.cells);
-        self.leases.handle(now.instant, &view, input, &mut effects);
-        self.perform_leases(now, effects, out);
+        let view = directory_view(&self.config, &self.cluster, &self.cells);
+        self.directory_check.handle(now.instant, &view, input, &mut effects);
+        self.perform_directory(now, effects, out);
     }
 
-    fn perform_leases(&mut self, now: Now, effects: Vec<leases::Effect<PeerTag>>, out: &mut Vec<Effect>) {
+    fn perform_directory(&mut self, now: Now, effects: Vec<directory_check::Effect<PeerTag>>, out: &mut Vec<Effect>) {
         for effect in effects {
             match effect {
-                leases::Effect::Request { to, check, number, within, request } => {
+                directory_check::Effect::Request { to, check, number, within, request } => {
                     let owner = match check {
-                        LeaseCheck::Confirmation => Owner::Leases,
-                        LeaseCheck::DuplicateClaim => Owner::DuplicateClaims,
-                        LeaseCheck::DuplicateConnection => Owner::DuplicateConnections,
+                        CheckPurpose::Confirmation => Owner::DirectoryCheck,
+                        CheckPurpose::DuplicateClaim => Owner::DuplicateClaims,
+                        CheckPurpose::DuplicateConnection => Owner::DuplicateConnections,
                     };
                     out.push(self.call(to, CallId { owner, number }.into(), within, PeerRequest::Node(request)));
                 }
-                leases::Effect::Respond { to, response } => out.push(to.respond(response)),
-                leases::Effect::Persist(bytes) => {
-                    self.routing.leases_write = Some(self.cells.persist(LEASES_BLOB, bytes, out))
+                directory_check::Effect::Respond { to, response } => out.push(to.respond(response)),
+                directory_check::Effect::Persist(bytes) => {
+                    self.routing.notes_write = Some(self.cells.persist(PROCESSES_BLOB, bytes, out))
                 }
-                leases::Effect::Proven => self.notify_metadata(now, MetadataInput::Proven, out),
-                leases::Effect::Renew(cells) => self.begin_incarnations(cells, out),
-                leases::Effect::RenewIntact => {
+                directory_check::Effect::Proven => self.notify_metadata(now, MetadataInput::Proven, out),
+                directory_check::Effect::Renew(cells) => self.begin_incarnations(cells, out),
+                directory_check::Effect::RenewIntact => {
                     self.begin_incarnations((0..self.cells.count()).map(CellId), out);
                     self.cells.is_intact = true;
                 }
@@ -73,9 +78,9 @@ impl Node {
     }
 
     /// Handles a blob that has become durable, if it is the one with the notes.
-    pub(super) fn leases_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Vec<Effect>) {
-        if self.routing.leases_write.take_if(|open| *open == persist_id).is_some() {
-            self.notify_leases(now, leases::Input::Persisted, out);
+    pub(super) fn notes_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Vec<Effect>) {
+        if self.routing.notes_write.take_if(|open| *open == persist_id).is_some() {
+            self.notify_directory(now, directory_check::Input::Persisted, out);
         }
     }
 
@@ -86,7 +91,7 @@ impl Node {
         if self.cells.renewing.get(&cell) == Some(&durable) {
             self.cells.renewing.remove(&cell);
             if cell.is_home() {
-                self.notify_leases(now, leases::Input::HomeRenewed, out);
+                self.notify_directory(now, directory_check::Input::HomeRenewed, out);
                 self.restart_walks(now, out);
                 let is_intact = self.cells.is_intact;
                 self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable, is_intact }, out);
@@ -94,7 +99,7 @@ impl Node {
             }
         }
         self.describe(now, out);
-        self.notify_leases(now, leases::Input::Changed, out);
+        self.notify_directory(now, directory_check::Input::Changed, out);
         self.run_rebalancing(now, rebalancing::Input::Leased, out);
     }
 
@@ -143,8 +148,8 @@ impl Node {
     }
 }
 
-fn leases_view<'a>(config: &'a NodeConfig, cluster: &'a ClusterState, cells: &'a Cells) -> LeasesView<'a> {
-    LeasesView {
+fn directory_view<'a>(config: &'a NodeConfig, cluster: &'a ClusterState, cells: &'a Cells) -> DirectoryView<'a> {
+    DirectoryView {
         me: config.node,
         name: &config.name,
         metadata: &cluster.metadata,
@@ -163,4 +168,4 @@ impl OwnStores for Cells {
 }
 
 /// The name of the blob that holds the notes.
-pub(super) const LEASES_BLOB: &str = "leases";
+pub(super) const PROCESSES_BLOB: &str = "processes";
