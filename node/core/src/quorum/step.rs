@@ -89,6 +89,7 @@ impl OpContext<'_> {
             request,
             partition: None,
             tenant: None,
+            is_relaxed: false,
             follows_bulk: false,
             horizon: self.around.calendar.horizon,
             caller: (),

@@ -1,24 +1,21 @@
-//! Effects of `Leases`, which the node performs.
+//! Effects of `DirectoryCheck`, which the node performs.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::member::StoreLease;
 use shoal_protocol::peer::{NodeRequest, PeerResponse};
 use shoal_storage::CellId;
 
 #[derive(Debug)]
 pub(crate) enum Effect<T> {
     /// Ask another node. `Input::Response` follows with this check and number.
-    Request { to: NodeId, check: LeaseCheck, number: u64, within: Duration, request: NodeRequest },
+    Request { to: NodeId, check: CheckPurpose, number: u64, within: Duration, request: NodeRequest },
     /// Respond to a claim.
     Respond { to: T, response: PeerResponse },
     /// Write the notes to the home store. `Input::Persisted` follows.
     Persist(Bytes),
-    /// Let a store mint under this lease.
-    Confirmed { cell: CellId, lease: StoreLease },
-    /// The first leases of this incarnation are confirmed, so the data directory is not an outdated copy.
+    /// This incarnation is confirmed, so the data directory is not an outdated copy.
     Proven,
     /// Give the home store and the stores of these cells new incarnations.
     Renew(Vec<CellId>),
@@ -28,10 +25,10 @@ pub(crate) enum Effect<T> {
 
 /// The purpose of a request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseCheck {
-    /// This node needs its leases confirmed.
+pub(crate) enum CheckPurpose {
+    /// This node needs its data directory confirmed.
     Confirmation,
-    /// Another process of the asked node claims leases.
+    /// Another process of the asked node claims its stores.
     DuplicateClaim,
     /// Another process of the asked node wants to connect.
     DuplicateConnection,

@@ -4,7 +4,7 @@
 //! first one responds and its data was confirmed. The refused process serves no requests, forms no cluster and
 //! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
 //! empty or with copied disks, does not change the first one. (`copied_directories` covers those that get
-//! past this check and then claim the same leases.)
+//! past this check and then claim the same stores.)
 //! Source: docs/decisions/0040.
 //! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it
 //! accepts another one only if the first has given that confirmation up or cannot be asked.
@@ -19,7 +19,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
-use super::{Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
+use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect, GONE_AFTER};
 
 /// The checks of processes that share a node's id.
 #[derive(Debug, Default)]
@@ -52,6 +52,11 @@ impl DuplicateConnections {
         self.refused_until.is_some_and(|until| now < until)
     }
 
+    /// Returns whether this process has ever heard of another one of its node.
+    pub(super) const fn was_seen(&self) -> bool {
+        self.has_own || self.refused_until.is_some()
+    }
+
     /// Notes that a process asks for a confirmation. If it has given way before, it must be asked again.
     pub(super) fn note_claim(&mut self, now: Instant, node: NodeId, process: u64) {
         self.claimants.insert(node, (process, now));
@@ -66,7 +71,7 @@ impl DuplicateConnections {
     }
 }
 
-impl<T: Copy> Leases<T> {
+impl<T: Copy> DirectoryCheck<T> {
     /// Checks whether a process may connect to this node.
     ///
     /// # Errors
@@ -75,7 +80,7 @@ impl<T: Copy> Leases<T> {
     pub(crate) fn accept_process(
         &mut self,
         now: Instant,
-        view: &LeasesView<'_>,
+        view: &DirectoryView<'_>,
         member: &Member,
         out: &mut Vec<Effect<T>>,
     ) -> Result<(), RequestError> {
@@ -103,7 +108,7 @@ impl<T: Copy> Leases<T> {
             Some(Inquiry { stays: None, .. }) => Err(not_yet(PROBING)),
             Some(Inquiry { stays: Some(_), .. }) | None => {
                 // If another process uses the address by now, this request ends the connection at once.
-                let number = self.probe_process(LeaseCheck::DuplicateConnection, node, out);
+                let number = self.probe_process(CheckPurpose::DuplicateConnection, node, out);
                 self.duplicate_connections
                     .in_flight
                     .insert(node, Inquiry { process: linked, number, at: now, stays: None });
@@ -113,16 +118,16 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Handles the response to a request of `accept_process`.
-    pub(super) fn on_connection_probe_response(&mut self, received: LeaseResponse<'_>) {
-        let LeaseResponse { from, number, response } = received;
+    pub(super) fn on_connection_probe_response(&mut self, received: CheckResponse<'_>) {
+        let CheckResponse { from, number, response } = received;
         let inquiry = self.duplicate_connections.in_flight.get_mut(&from).filter(|inquiry| inquiry.number == number);
         if let Some(inquiry) = inquiry {
-            inquiry.stays = Some(matches!(response, PeerResponse::Leases { .. }));
+            inquiry.stays = Some(matches!(response, PeerResponse::Processes { .. }));
         }
     }
 
     /// Handles the refusal of another node, which is connected to another process of this node.
-    pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &LeasesView<'_>) {
+    pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &DirectoryView<'_>) {
         if self.is_proven() {
             let is_linked = |node: &&NodeId| **node == view.me || view.linked.contains_key(*node);
             if view.layout.is_none_or(|layout| layout.members().iter().filter(is_linked).count() >= layout.majority()) {
@@ -142,7 +147,7 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Gives up this node's stores if the cluster metadata says that their data no longer counts.
-    pub(super) fn check_own_store(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn check_own_store(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         if view.is_renewing {
             return;
         }
@@ -159,7 +164,7 @@ impl<T: Copy> Leases<T> {
     /// this directory was restored from an older copy. The stores here may lack writes that the other one has
     /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
     /// two processes would replace each other for ever.
-    fn found_superseded(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+    fn found_superseded(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
         // While the layout still names this store, the other one has not voted. So this one has all votes of the node,
         // unless the witnesses find it outdated.
         let own = view.stores.all()[&CellId::HOME].leases().incarnation;

@@ -1,0 +1,164 @@
+//! The durable notes: the processes that used this data directory, and the last process of each store of other nodes.
+//!
+//! Shape of the blob: a version byte, the processes that used the directory, the last noted process of each
+//! store, sorted by store, and the positions of `acked`.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use shoal_protocol::codec;
+use shoal_protocol::id::{Actor, Lsn};
+use shoal_protocol::member::EARLIER_MAX;
+use shoal_protocol::peer::{EarlierProcess, PeerResponse, ProcessSeen};
+use shoal_protocol::sorted::SortedMap;
+use shoal_storage::rules::Rule;
+
+use super::acked::Acked;
+
+#[derive(Debug, Default)]
+pub(super) struct WitnessNotes {
+    /// The processes that used this data directory before this one, the latest last. Each has its own end, because
+    /// the writes of an unconfirmed process would hide a gap before it.
+    pub(super) earlier: Vec<EarlierProcess>,
+    boot_nonce: u64,
+    seen: SortedMap<Actor, ProcessSeen>,
+    pub(super) acked: Acked,
+    /// Whether a process was noted since the last write began.
+    pub(super) is_behind: bool,
+}
+
+/// The notes cannot be read, because they are damaged or a newer version wrote them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("notes of the directory check: {reason}")]
+pub struct NotesError {
+    reason: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct StoredNotes {
+    earlier: Vec<EarlierProcess>,
+    last: Option<u64>,
+    seen: Vec<ProcessSeen>,
+    acked: Acked,
+}
+
+impl WitnessNotes {
+    /// Decodes the blob that a store has kept (`None`: there is none yet), and lists this process in it.
+    pub(super) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, NotesError> {
+        let damaged = |reason: String| NotesError { reason };
+        let StoredNotes { mut earlier, last, seen, acked } = match stored.map(<[u8]>::split_first) {
+            None => StoredNotes::default(),
+            Some(None) => return Err(damaged("empty".into())),
+            Some(Some((&VERSION, body))) => codec::decode(body).map_err(|error| damaged(error.to_string()))?,
+            Some(Some((version, _))) => {
+                return Err(damaged(format!("version {version}; this build knows {VERSION}")));
+            }
+        };
+        earlier.extend(last.map(|boot_nonce| EarlierProcess { boot_nonce, held }));
+        earlier.drain(..earlier.len().saturating_sub(EARLIER_MAX));
+        let seen = seen.into_iter().map(|seen| (seen.store, seen)).collect();
+        let acked = if Rule::PositionsAreStored.is_broken() { Acked::default() } else { acked };
+        Ok(Self { earlier, boot_nonce, seen, acked, is_behind: true })
+    }
+
+    pub(super) fn bytes(&self) -> Bytes {
+        let mut bytes = vec![VERSION];
+        let seen = self.seen.values().copied().collect();
+        let stored =
+            StoredNotes { earlier: self.earlier.clone(), last: Some(self.boot_nonce), seen, acked: self.acked.clone() };
+        bytes.extend_from_slice(&codec::encode(&stored));
+        bytes.into()
+    }
+
+    /// Notes a process that used its directory after the processes in `earlier`. Returns `None` if
+    /// there is no capacity.
+    pub(super) fn note(&mut self, stores: &[Actor], boot_nonce: u64, earlier: &[EarlierProcess]) -> Option<()> {
+        let new = stores.iter().filter(|store| !self.seen.contains_key(*store)).count();
+        if self.seen.len() + new > SEEN_COUNT_MAX {
+            return None;
+        }
+        for &store in stores {
+            let goes_on = |seen: &ProcessSeen| earlier.iter().any(|process| process.boot_nonce == seen.boot_nonce);
+            if self.seen.get(&store).is_none_or(goes_on) {
+                self.seen.insert(store, ProcessSeen { store, boot_nonce });
+                self.is_behind = true;
+            }
+        }
+        Some(())
+    }
+
+    /// Notes an earlier process, unless the stores have notes already.
+    pub(super) fn keep(&mut self, stores: &[Actor], boot_nonce: u64) {
+        for &store in stores {
+            self.seen.or_insert_with(store, || {
+                self.is_behind = true;
+                ProcessSeen { store, boot_nonce }
+            });
+        }
+    }
+
+    pub(super) fn seen(&self, stores: &[Actor]) -> PeerResponse {
+        PeerResponse::Processes { seen: stores.iter().filter_map(|store| self.seen.get(store)).copied().collect() }
+    }
+}
+
+/// Format version of the blob.
+const VERSION: u8 = 3;
+/// Most stores with notes, of all nodes and all times. Guess: more than a thousand nodes with sixteen stores
+/// that were replaced four times.
+pub(super) const SEEN_COUNT_MAX: usize = 65_536;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn earlier(processes: &[u64]) -> Vec<EarlierProcess> {
+        processes.iter().map(|&boot_nonce| EarlierProcess { boot_nonce, held: vec![Lsn(boot_nonce + 1)] }).collect()
+    }
+
+    /// Processes 8 and 9 run on a directory that was restored from a time before process 7.
+    #[test]
+    fn a_noted_process_is_replaced_only_by_one_that_lists_it() {
+        let mut notes = WitnessNotes::default();
+        for (process, listed, noted) in
+            [(7, vec![6], 7), (8, vec![6], 7), (9, vec![6, 8], 7), (10, vec![6, 7], 10), (7, vec![6], 10)]
+        {
+            notes.note(&[Actor(1)], process, &earlier(&listed)).unwrap();
+            assert_eq!(notes.seen[&Actor(1)].boot_nonce, noted);
+            assert_eq!(std::mem::take(&mut notes.is_behind), process == noted);
+        }
+    }
+
+    #[test]
+    fn a_directory_lists_its_latest_processes_each_with_the_end_that_the_next_one_found() {
+        let mut stored = None;
+        for process in 0..300 {
+            stored = Some(WitnessNotes::open(stored.as_deref(), process, vec![Lsn(process)]).unwrap().bytes());
+        }
+        let notes = WitnessNotes::open(stored.as_deref(), 300, vec![Lsn(300)]).unwrap();
+        assert_eq!(notes.earlier, earlier(&Vec::from_iter(300 - EARLIER_MAX as u64..300)));
+    }
+
+    #[test]
+    fn notes_survive_encoding_and_a_damaged_blob_is_refused() {
+        let mut notes = WitnessNotes::default();
+        notes.note(&[Actor(9), Actor(2)], 7, &[]).unwrap();
+        let bytes = notes.bytes();
+        let again = WitnessNotes::open(Some(&bytes), 1, Vec::new()).unwrap();
+        assert_eq!(again.seen, notes.seen);
+        assert!(WitnessNotes::open(None, 1, Vec::new()).unwrap().seen.is_empty());
+        for damaged in [&[][..], &[9], &bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
+            WitnessNotes::open(Some(damaged), 1, Vec::new()).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn more_stores_than_the_limit_are_not_noted() {
+        let mut notes = WitnessNotes::default();
+        for n in 0..SEEN_COUNT_MAX as u64 {
+            notes.note(&[Actor(n)], 7, &[]).unwrap();
+        }
+        assert!(notes.note(&[Actor(u64::MAX)], 7, &[]).is_none());
+        // Stores that have notes already can still be claimed.
+        notes.note(&[Actor(5)], 8, &earlier(&[7])).unwrap();
+    }
+}
