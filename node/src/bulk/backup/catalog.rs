@@ -55,8 +55,7 @@ impl Catalog {
             Some(id) => vec![id.clone()],
             None => repository.ids().await?,
         };
-        let folder = if unread.iter().any(BackupId::is_of_version_1) { "" } else { PARTS };
-        let mut catalog = Self::of_files(repository, folder).await?;
+        let mut catalog = Self::of_files(repository).await?;
 
         while let Some(id) = unread.pop() {
             let backup = match repository.manifest(&id).await {
@@ -74,9 +73,9 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Lists the files of a folder, and reads no manifest.
-    pub(super) async fn of_files(repository: &Repository, folder: &str) -> Result<Self, Failure> {
-        let files = repository.list(folder).await?.into_iter().map(|file| (file.location.into(), file.size)).collect();
+    /// Lists the parts, and reads no manifest.
+    pub(super) async fn of_files(repository: &Repository) -> Result<Self, Failure> {
+        let files = repository.list(PARTS).await?.into_iter().map(|file| (file.location.into(), file.size)).collect();
         Ok(Self { backups: Vec::new(), files })
     }
 

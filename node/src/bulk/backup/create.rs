@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 
 use super::catalog::{BackupSummary, Catalog};
 use super::lock::{RepositoryLock, STALE_AFTER};
-use super::manifest::{BackupId, Manifest};
+use super::manifest::Manifest;
 use super::partition::{Absences, KeyspaceBackup};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
@@ -172,10 +172,6 @@ impl FullSchedule {
         now: WallTime,
     ) -> Result<Manifest, Failure> {
         let latest = repository.ids().await?.pop();
-        if latest.as_ref().is_some_and(BackupId::is_of_version_1) {
-            let failure = Failure::new(BACKUP, format!("{repository} contains a backup of an earlier format"));
-            return Err(failure.hint("choose another directory"));
-        }
         let mut manifest = Manifest::new(cluster, latest.as_ref(), keyspaces, now);
         let chain = Catalog::read(repository, latest.as_ref()).await?;
         let unfinished = repository.unfinished(latest.as_ref()).await?;

@@ -4,8 +4,6 @@
 //! key order. Units: times in milliseconds since 1970, by the cluster's clock. Format: docs/formats/backup.md.
 //! Invariant: no I/O here.
 
-mod version_1;
-
 use std::iter::Sum;
 use std::{fmt, io};
 
@@ -43,7 +41,6 @@ pub(super) struct Manifest {
 }
 
 /// The name of a backup, such as `000042-20261231T090000Z`. The number decides the order, because clocks can be wrong.
-/// The default names the only backup in a directory of version 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(super) struct BackupId {
@@ -186,13 +183,13 @@ impl Manifest {
         zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL)
     }
 
-    /// Decodes the output of `encode`, or an uncompressed manifest of version 1.
+    /// Decodes the output of `encode`.
     pub(super) fn decode(stored: &[u8]) -> Result<Self, Unreadable> {
         #[derive(Deserialize)]
         struct Versioned {
             shoal_backup: u32,
         }
-        let bytes = zstd::decode_all(stored).unwrap_or_else(|_| stored.to_vec());
+        let bytes = zstd::decode_all(stored).map_err(|_| Unreadable::Damaged)?;
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or(Unreadable::Damaged)?;
         let (line, rest) = bytes.split_at(end);
         if rest != seal(line).as_bytes() {
@@ -200,7 +197,6 @@ impl Manifest {
         }
 
         let manifest = match serde_json::from_slice::<Versioned>(line).map_err(|_| Unreadable::Damaged)?.shoal_backup {
-            1 => version_1::decode(line),
             VERSION => serde_json::from_slice(line).ok().filter(Self::is_sound),
             version => return Err(Unreadable::Newer { version }),
         };
@@ -238,15 +234,11 @@ impl BackupId {
     pub(super) fn number_after(latest: Option<&Self>) -> u64 {
         latest.map_or(1, |latest| latest.number.saturating_add(1))
     }
-
-    pub(super) const fn is_of_version_1(&self) -> bool {
-        self.number == 0
-    }
 }
 
 impl fmt::Display for BackupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_of_version_1() { write!(f, "0") } else { write!(f, "{:06}-{}", self.number, self.date) }
+        write!(f, "{:06}-{}", self.number, self.date)
     }
 }
 
@@ -264,7 +256,7 @@ impl TryFrom<String> for BackupId {
             .split_once('-')
             .filter(|(_, date)| date.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z")
             .and_then(|(number, date)| Some(Self { number: number.parse().ok()?, date: date.into() }));
-        id.filter(|id| id.to_string() == text).ok_or("invalid id of a backup")
+        id.filter(|id| id.number > 0 && id.to_string() == text).ok_or("invalid id of a backup")
     }
 }
 

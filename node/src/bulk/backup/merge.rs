@@ -14,7 +14,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use flate2::read::MultiGzDecoder;
 use shoal_server::json::record::skim;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -101,8 +100,7 @@ impl Merger {
             ahead: None,
         };
         download.read_ahead();
-        let is_gzip = run.first().is_some_and(|(part, _)| part.path.ends_with(".gz"));
-        if is_gzip { Ok(OpenRun::new(MultiGzDecoder::new(download))) } else { OpenRun::of_zstd(download) }
+        OpenRun::of_zstd(download)
     }
 }
 

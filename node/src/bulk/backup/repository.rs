@@ -116,11 +116,6 @@ impl Repository {
     pub(super) async fn ids(&self) -> Result<Vec<BackupId>, Failure> {
         let id_of = |file: &ObjectMeta| listing::id_of_manifest(file.location.as_ref());
         let mut ids: Vec<BackupId> = self.list(MANIFESTS).await?.iter().filter_map(id_of).collect();
-        // Other programs use this name, too.
-        let is_manifest = |bytes: Bytes| bytes.starts_with(br#"{"shoal_backup":"#);
-        if ids.is_empty() && self.get(MANIFEST_OF_VERSION_1).await?.is_some_and(is_manifest) {
-            ids.push(BackupId::default());
-        }
         ids.sort();
         Ok(ids)
     }
@@ -228,7 +223,7 @@ impl Repository {
     }
 
     async fn mark_damaged(&self, part: &str) {
-        // A directory of version 1 has no such folder, and is only read.
+        // A manifest can name any path.
         if Path::new(part).starts_with(PARTS)
             && let Err(failure) = self.put(&marker_path(part), Vec::new()).await
         {
@@ -258,7 +253,7 @@ impl fmt::Display for Repository {
 }
 
 pub(super) fn manifest_path(id: &BackupId) -> String {
-    if id.is_of_version_1() { MANIFEST_OF_VERSION_1.to_owned() } else { format!("{MANIFESTS}/{id}.json.zst") }
+    format!("{MANIFESTS}/{id}.json.zst")
 }
 
 /// Returns the path of the empty file which records that a part did not match its digest.
@@ -341,7 +336,6 @@ pub(super) const CHECKPOINT: &str = "unfinished.json.zst";
 pub(super) const LOCKS: &str = "locks";
 const LABEL: &str = "shoal-repository";
 const MANIFESTS: &str = "backups";
-const MANIFEST_OF_VERSION_1: &str = "manifest.json";
 const S3_SCHEME: &str = "s3://";
 /// Requests to the storage at a time.
 pub(super) const REQUESTS_MAX: usize = 16;

@@ -128,7 +128,7 @@ impl<'a> BackupWriter<'a> {
     pub(super) async fn publish(mut self, now: WallTime) -> Result<Manifest, Failure> {
         let catalog = match &self.manifest.parent {
             Some(parent) => Catalog::read(self.repository, Some(parent)).await?,
-            None => Catalog::of_files(self.repository, PARTS).await?,
+            None => Catalog::of_files(self.repository).await?,
         };
         catalog.check_sizes(self.repository, &self.manifest)?;
         if let Some(damage) = catalog.damage() {

@@ -17,11 +17,7 @@ use super::{BackupId, LOCKS, MANIFESTS, PARTS};
 
 /// Returns whether a path is exactly that of a manifest, a part or a lock.
 pub(super) fn is_own(path: &str) -> bool {
-    let index_in_version_1 = path.strip_suffix(".ndjson.gz").and_then(after_keyspace);
-    index_in_version_1.is_some_and(|index| index.parse::<u32>().is_ok())
-        || id_of_manifest(path).is_some()
-        || number_of_part(path).is_some()
-        || below(LOCKS, path).is_some_and(is_unique_name)
+    id_of_manifest(path).is_some() || number_of_part(path).is_some() || below(LOCKS, path).is_some_and(is_unique_name)
 }
 
 pub(super) fn id_of_manifest(path: &str) -> Option<BackupId> {
@@ -59,7 +55,7 @@ pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMe
     let mut files = Vec::new();
     for entry in if_present(root.join(folder).read_dir())?.into_iter().flatten() {
         let Ok(name) = entry?.file_name().into_string() else { continue };
-        let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+        let path = format!("{folder}/{name}");
         if number_of_folder(&path).is_some() {
             files.extend(of_directory(root, &path)?);
         } else if is_own(&path)

@@ -14,16 +14,14 @@ use super::program::{Dev, Place, Ports};
 
 #[test]
 fn the_backups_of_earlier_programs_are_restored() {
-    for version in VERSIONS {
+    for version in VERSIONS.into_iter().filter(|version| *version != REFUSED) {
         let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/{version}/backup"));
         dev.run(&["restore", &backup]).ok();
         check_content(&dev, version);
         check_definitions(&dev, version);
         dev.run(&["backup", "verify", &backup]).ok();
-        if version != REFUSED {
-            let policy = fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap();
-            assert_eq!(dev.run(&["backup", "policy", &backup]).ok(), policy);
-        }
+        let policy = fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap();
+        assert_eq!(dev.run(&["backup", "policy", &backup]).ok(), policy);
     }
 }
 
@@ -145,9 +143,6 @@ fn check_definitions(dev: &Dev, version: &str) {
         for (name, value) in settings.as_object().unwrap() {
             assert_eq!(shown[name], *value, "{name} of {shown}");
         }
-    }
-    if version == REFUSED {
-        return;
     }
 
     assert!(dev.run(&["quota", "list", "--json"]).ok().contains("10000000"));
