@@ -143,7 +143,7 @@ fn public_key(jwk: &Json) -> Result<PublicKey, &'static str> {
 }
 
 /// Returns the innermost cause of an error. The outer ones only say that a request has failed.
-fn cause(error: impl Error) -> String {
+pub(crate) fn cause(error: impl Error) -> String {
     let mut cause: &dyn Error = &error;
     while let Some(source) = cause.source() {
         cause = source;

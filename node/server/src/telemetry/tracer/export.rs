@@ -9,20 +9,18 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::header::{CONTENT_TYPE, HOST};
-use axum::http::{Request, Uri};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use axum::http::Uri;
+use reqwest::Url;
+use reqwest::header::CONTENT_TYPE;
 use serde_json::{Value as Json, json};
 use shoal_protocol::time::{Instant, Now};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::Span;
+use crate::auth::jwks::{cause, client};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -57,15 +55,9 @@ async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Recei
 }
 
 async fn send(collector: &Uri, body: &Json) -> Result<(), Error> {
-    let authority = collector.authority().ok_or("no host")?;
-    let stream = TcpStream::connect(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80))).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let path = format!("{}/v1/traces", collector.path().trim_end_matches('/'));
-    let request = Request::post(path).header(HOST, authority.as_str()).header(CONTENT_TYPE, "application/json");
-    let request = request.body(Body::from(serde_json::to_vec(body)?))?;
-    // This task ends with `sender`, which also returns its errors.
-    spawn_local(async move { _ = connection.await });
-    let response = sender.send_request(request).await?;
+    let url = Url::parse(&format!("{}/v1/traces", collector.to_string().trim_end_matches('/')))?;
+    let request = client(&url)?.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string());
+    let response = request.send().await.map_err(cause)?;
     if response.status().is_success() { Ok(()) } else { Err(response.status().to_string().into()) }
 }
 
