@@ -26,6 +26,7 @@ mod keys;
 mod keyspaces;
 mod layouts;
 mod losses;
+mod majority;
 mod peers;
 mod policy;
 mod quotas;

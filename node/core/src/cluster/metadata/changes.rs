@@ -1,8 +1,6 @@
 //! Changes of keyspaces, until a majority has stored them.
 //!
-//! Shape: a change alters the working state at once. It is *stored* when a majority of each active layout's
-//! members hold it durably, under their newest incarnations. A store that replaced another one counts only
-//! after it has rejoined (see `state`), because its predecessor may have been told of a competing creation.
+//! Shape: a change alters the working state at once, and then waits until a `majority` holds it durably.
 //! Creating a keyspace takes two such steps, propose and establish (see `keyspaces`). A creator withdraws if
 //! it sees an established competitor or an older proposed one; the oldest proposal waits until the others are
 //! gone. Any two majorities share a member, so of two competitors at least one sees the other before it
@@ -19,12 +17,13 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
-use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::time::{Hlc, Instant, Now};
 
 use super::keyspaces::{KeyspaceRecord, Marker};
+use super::majority::MajorityWait;
 use super::peers::MetadataPeers;
 use super::state::MetadataState;
 
@@ -62,14 +61,10 @@ pub struct KeyspaceCall {
 #[derive(Clone, Debug)]
 struct PendingChange {
     request: RequestId,
-    deadline: Instant,
-    /// Until this time, which is not after `deadline`, the verdict waits for all reachable nodes.
-    waits_for_all_until: Option<Instant>,
+    wait: MajorityWait,
     /// The keyspace when the change began.
     info: KeyspaceInfo,
     step: ChangeStage,
-    /// Nodes known to hold the step durably, with the incarnation of their store.
-    stored: BTreeMap<NodeId, Actor>,
     /// The verdict was sent. An established keyspace is followed on until a majority holds it, even after the
     /// caller was told `unknown`.
     has_response: bool,
@@ -98,40 +93,33 @@ impl PendingChange {
 
     /// Returns the verdict when there is one. May start the next step in `state`.
     fn advance(&mut self, now: Instant, state: &mut MetadataState, reachable: &[NodeId]) -> Option<KeyspaceResult> {
-        self.waits_for_all_until.take_if(|until| *until <= now);
-        if self.waits_for_all_until.is_some() && !reachable.iter().all(|node| self.stored.contains_key(node)) {
+        if self.wait.awaits_any(now, reachable.iter().copied()) {
             return None;
         }
 
-        let id = self.info.id;
-        let (stored, needed) = state.majority(&self.stored);
-        let (acked, needed_u8) = (saturating_u8(stored), saturating_u8(needed));
-        let unknown = || (now >= self.deadline).then_some(Err(RequestError::Unknown { acked, needed: needed_u8 }));
-
+        let (id, stored) = (self.info.id, self.wait.verdict(now, state));
         match self.step {
-            ChangeStage::Drop if stored >= needed => Some(Ok(self.info.clone())),
-            ChangeStage::Drop => unknown(),
+            ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
             ChangeStage::Propose | ChangeStage::Establish | ChangeStage::Set { .. } if state.is_dropped(id) => {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
-            ChangeStage::Establish | ChangeStage::Set { .. } if stored >= needed => {
-                state.keyspaces.records.get(&id).map(|record| Ok(record.info(id)))
+            ChangeStage::Establish | ChangeStage::Set { .. } => {
+                stored?.map(|()| state.keyspaces.records.get(&id).map(|record| record.info(id))).transpose()
             }
-            ChangeStage::Establish | ChangeStage::Set { .. } => unknown(),
             ChangeStage::Propose => {
-                let outcome = self.rivalry(state, now >= self.deadline);
+                let outcome = self.rivalry(state, now >= self.wait.deadline);
                 if let Rivalry::Lost = outcome {
                     state.keyspaces.drop(id);
                     return Some(Err(RequestError::KeyspaceExists { name: self.info.name.clone() }));
                 }
-                if now >= self.deadline {
+                if now >= self.wait.deadline {
                     state.keyspaces.drop(id);
-                    return Some(Err(RequestError::Unavailable { replied: acked, needed: needed_u8 }));
+                    return Some(Err(self.wait.unavailable(state)));
                 }
-                if matches!(outcome, Rivalry::Alone) && stored >= needed {
+                if matches!(outcome, Rivalry::Alone) && stored == Some(Ok(())) {
                     state.keyspaces.establish(id);
                     self.step = ChangeStage::Establish;
-                    self.stored.clear();
+                    self.wait.stores.clear();
                 }
                 None
             }
@@ -214,15 +202,9 @@ impl Changes {
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
                 let wait = WAIT_FOR_ALL_MAX.min(change.deadline.since(now.instant) / 2);
-                self.pending.push(PendingChange {
-                    request: change.request,
-                    deadline: change.deadline,
-                    waits_for_all_until: (!matches!(step, ChangeStage::Propose)).then_some(now.instant + wait),
-                    info,
-                    step,
-                    stored: BTreeMap::new(),
-                    has_response: false,
-                });
+                let for_all_until = (!matches!(step, ChangeStage::Propose)).then_some(now.instant + wait);
+                let wait = MajorityWait { deadline: change.deadline, for_all_until, stores: BTreeMap::new() };
+                self.pending.push(PendingChange { request: change.request, wait, info, step, has_response: false });
                 None
             }
         }
@@ -231,7 +213,7 @@ impl Changes {
     /// Notes that `node`, under this incarnation, holds `state` durably.
     pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &MetadataState) {
         for pending in self.pending.iter_mut().filter(|pending| pending.is_in(state)) {
-            pending.stored.insert(node, store);
+            pending.wait.stores.insert(node, store);
         }
     }
 
@@ -272,7 +254,7 @@ impl Changes {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.pending.iter().filter(|pending| !pending.has_response);
-        waiting.map(|pending| pending.waits_for_all_until.unwrap_or(pending.deadline)).min()
+        waiting.map(|pending| pending.wait.for_all_until.unwrap_or(pending.wait.deadline)).min()
     }
 
     /// Returns the keyspaces that this store has established, and that no majority is known to hold yet.
@@ -285,11 +267,9 @@ impl Changes {
         let established = state.keyspaces().into_values().filter(|info| spreading.contains(&info.id));
         self.pending.extend(established.map(|info| PendingChange {
             request: RequestId(0),
-            deadline: Instant(0),
-            waits_for_all_until: None,
+            wait: MajorityWait { stores: BTreeMap::from([(self.node, self.store)]), ..MajorityWait::default() },
             info,
             step: ChangeStage::Establish,
-            stored: BTreeMap::from([(self.node, self.store)]),
             has_response: true,
         }));
     }
@@ -299,9 +279,7 @@ impl Changes {
     pub(super) fn check_established(&self, name: &KeyspaceName, state: &MetadataState) -> Result<(), RequestError> {
         let is_new = |step: &ChangeStage| matches!(step, ChangeStage::Propose | ChangeStage::Establish);
         let spreading = self.pending.iter().find(|pending| pending.info.name == *name && is_new(&pending.step));
-        let Some(pending) = spreading else { return Ok(()) };
-        let (stored, needed) = state.majority(&pending.stored);
-        Err(RequestError::Unavailable { replied: saturating_u8(stored), needed: saturating_u8(needed) })
+        spreading.map_or(Ok(()), |pending| Err(pending.wait.unavailable(state)))
     }
 
     fn create(

@@ -1,8 +1,8 @@
 //! An operator's changes of node roles, credentials, indexes and the rate of repair, until a majority has stored them.
 //!
 //! Shape: a change alters this node's state: it publishes or stages roles, or registers or revokes a
-//! credential. It is *stored* when a majority of each active layout's members hold it durably, as for
-//! keyspaces (`changes`). An operator can give one command to one node and then the opposite command to
+//! credential. It then waits until a `majority` holds it durably.
+//! An operator can give one command to one node and then the opposite command to
 //! another. So a node first reads the states of a majority (*hears* them) before it changes roles; then the
 //! last command wins, whichever node got it.
 //! The verdict on a layout says that the change will happen, not that the rebalancing is over. The verdict on
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::access::{Credential, LimitsChange};
 use shoal_protocol::cluster::RoleChange;
-use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
@@ -24,6 +24,7 @@ use shoal_protocol::quota::QuotaScope;
 use shoal_protocol::time::Instant;
 
 use super::indexes::{IndexChange, IndexCommand};
+use super::majority::MajorityWait;
 use super::peers::MetadataPeers;
 use super::quotas::QuotaStamp;
 use super::state::MetadataState;
@@ -91,10 +92,8 @@ pub struct IntentCall {
 #[derive(Clone, Debug)]
 struct PendingIntent {
     request: RequestId,
-    deadline: Instant,
     step: IntentStage,
-    /// Nodes that have completed the step, with the incarnation of their store.
-    stores: BTreeMap<NodeId, Actor>,
+    wait: MajorityWait,
 }
 
 #[derive(Clone, Debug)]
@@ -113,36 +112,32 @@ impl PendingIntent {
         state: &mut MetadataState,
         peers: &mut MetadataPeers,
     ) -> Option<Result<(), RequestError>> {
-        let (acked, needed) = state.majority(&self.stores);
+        if self.wait.awaits_any(now, peers.responsive()) {
+            return None;
+        }
+
+        let verdict = self.wait.verdict(now, state);
         match &self.step {
-            IntentStage::Hear { command, .. } if acked >= needed || !command.follows_others() => {
-                match apply(command.clone(), state, peers) {
-                    Ok(sought) => self.step = IntentStage::Store(sought),
+            IntentStage::Hear { command, .. } if verdict == Some(Ok(())) || !command.follows_others() => {
+                let sought = match apply(command.clone(), state, peers) {
+                    Ok(sought) => sought,
                     Err(error) => return Some(Err(error)),
-                }
-                self.stores.clear();
+                };
+                self.wait.for_all_until = sought.is_for_all().then_some(self.wait.deadline);
+                self.wait.stores.clear();
+                self.step = IntentStage::Store(sought);
                 // Send the state to every peer again: peers that already have the change must confirm it,
                 // too.
                 peers.all_differ();
                 None
             }
-            IntentStage::Hear { .. } => {
-                let unavailable =
-                    RequestError::Unavailable { replied: saturating_u8(acked), needed: saturating_u8(needed) };
-                (now >= self.deadline).then_some(Err(unavailable))
+            IntentStage::Hear { .. } => verdict.map(|_| Err(self.wait.unavailable(state))),
+            // Lost stores are given up when no majority may be left. The next ones to give up would prevent it.
+            IntentStage::Store(Sought::GivenUp(_)) if !self.wait.stores.is_empty() => Some(Ok(())),
+            IntentStage::Store(Sought::Index(change)) if verdict == Some(Ok(())) => {
+                change.verdict(&mut state.keyspaces, now >= self.wait.deadline)
             }
-            IntentStage::Store(sought) => {
-                let is_missing = |node| !self.stores.contains_key(&node);
-                let is_awaited = sought.is_for_all() && now < self.deadline && peers.responsive().any(is_missing);
-                // Lost stores are given up when no majority may be left. The next ones to give up would prevent it.
-                let is_forced = matches!(sought, Sought::GivenUp(_)) && !self.stores.is_empty();
-                if (acked >= needed || is_forced) && !is_awaited {
-                    let Sought::Index(change) = sought else { return Some(Ok(())) };
-                    return change.verdict(&mut state.keyspaces, now >= self.deadline);
-                }
-                let unknown = RequestError::Unknown { acked: saturating_u8(acked), needed: saturating_u8(needed) };
-                (now >= self.deadline).then_some(Err(unknown))
-            }
+            IntentStage::Store(_) => verdict,
         }
     }
 }
@@ -221,7 +216,7 @@ impl Intents {
         }
         self.round += 1;
         let step = IntentStage::Hear { round: self.round, command };
-        self.pending.push(PendingIntent { request, deadline, step, stores: BTreeMap::new() });
+        self.pending.push(PendingIntent { request, step, wait: MajorityWait { deadline, ..MajorityWait::default() } });
         Ok(())
     }
 
@@ -240,7 +235,7 @@ impl Intents {
     pub(super) fn heard(&mut self, node: NodeId, store: Actor, requested_in: u64) {
         for pending in &mut self.pending {
             if matches!(pending.step, IntentStage::Hear { round, .. } if round <= requested_in) {
-                pending.stores.insert(node, store);
+                pending.wait.stores.insert(node, store);
             }
         }
     }
@@ -249,7 +244,7 @@ impl Intents {
     pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &MetadataState) {
         for pending in &mut self.pending {
             if matches!(&pending.step, IntentStage::Store(sought) if sought.is_in(state)) {
-                pending.stores.insert(node, store);
+                pending.wait.stores.insert(node, store);
             }
         }
     }
@@ -283,7 +278,7 @@ impl Intents {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.pending.iter().map(|pending| pending.deadline).min()
+        self.pending.iter().map(|pending| pending.wait.deadline).min()
     }
 }
 
