@@ -1,6 +1,6 @@
 //! Paxos proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on each key's replicas.
 //!
-//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`ledger`),
+//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`apply`, `ledger`),
 //! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
 //! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
 //! `lease_timers` starts a round for a lock that is not renewed.
@@ -9,6 +9,7 @@
 //! Invariants: every request gets one response, by its deadline. A write that was part of an `Accept` completes with
 //! its outcome or with `unknown`. Nothing here needs to survive a restart.
 
+mod apply;
 mod fair_cache;
 mod in_flight;
 mod invariants;

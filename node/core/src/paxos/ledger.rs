@@ -6,17 +6,12 @@
 //! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been applied to this
 //! state.
 
-use shoal_protocol::conditional::{
-    Ballot, Change, Condition, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Unmet, VERSIONED_BYTES_MAX,
-    Version,
-};
-use shoal_protocol::document::apply_merge_patch;
-use shoal_protocol::object::{ContentType, LeaseTerms, StoredResult, Value, Versioned};
-use shoal_protocol::query::Query;
+use shoal_protocol::conditional::{Ballot, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Version};
+use shoal_protocol::object::{LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_storage::rules::Rule;
 
-use crate::cluster::groups;
+use super::apply::apply;
 
 /// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
 #[derive(Clone, Copy, Debug)]
@@ -159,92 +154,9 @@ impl Draft {
     }
 
     fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
-        let greatest = self.state.ledger.fence;
-        let is_wrong = write.change == Change::Refence { wrong: greatest };
-        if write.fence.is_some_and(|fence| fence < greatest) && !is_wrong {
-            return Err(Unmet::Fenced { fence: greatest });
-        }
-
-        let done = self.change(&write.change)?;
-        self.state.ledger.fence = write.fence.unwrap_or(greatest);
-        Ok(done)
-    }
-
-    fn change(&mut self, change: &Change) -> Outcome {
-        let lease = self.state.ledger.lease;
-        let own_lease = |fence| lease.filter(|lease| lease.fence == fence).ok_or(Unmet::NotHeld);
-        match *change {
-            Change::Put { ref value, condition } => {
-                self.check(condition).map(|()| self.write(Some(value.clone()), None))
-            }
-            Change::Delete { condition } => self.check(condition).map(|()| self.write(None, None)),
-            Change::Add { by, least, most } => {
-                let number = self.number()?;
-                let is_allowed = |sum: &i64| {
-                    (by >= 0 || least.is_none_or(|least| *sum >= least))
-                        && (by <= 0 || most.is_none_or(|most| *sum <= most))
-                };
-                let beyond = if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
-                let sum = number.checked_add(by).filter(is_allowed).ok_or(beyond)?;
-                Ok(Done { number: Some(sum), ..self.write(Some(Value::json(sum.to_string())), None) })
-            }
-            Change::Acquire { ref value, lease_ms } => {
-                if let Some(LeaseTerms { fence, lease_ms }) = lease {
-                    return Err(Unmet::Held { fence, lease_ms });
-                }
-                self.check(Condition::Absent)?;
-                Ok(self.write(Some(value.clone()), Some(LeaseTerms { fence: Version(self.last.0 + 1), lease_ms })))
-            }
-            Change::Renew { fence } => own_lease(fence).map(|lease| self.write(self.state.value.clone(), Some(lease))),
-            Change::Release { fence } => own_lease(fence).map(|_| self.write(None, None)),
-            Change::Refence { .. } => Ok(self.write(self.state.value.clone(), lease)),
-            Change::Group(ref change) => {
-                let value = groups::apply(self.state.value.as_ref(), change, self.wall).map_err(Unmet::Group)?;
-                if value.bytes.len() > VERSIONED_BYTES_MAX {
-                    Err(Unmet::TooLarge)
-                } else {
-                    Ok(self.write(Some(value), None))
-                }
-            }
-            Change::Patch { ref patch, ref filter, condition } => {
-                self.check(condition)?;
-                self.patched(patch, filter.as_deref()).map(|value| self.write(Some(value), None))
-            }
-        }
-    }
-
-    fn check(&self, condition: Condition) -> Result<(), Unmet> {
-        match (condition, self.state.version()) {
-            (Condition::Absent, Some(version)) => Err(Unmet::Exists { version }),
-            (Condition::Present | Condition::Version(_), None) => Err(Unmet::Absent),
-            (Condition::Version(wanted), Some(version)) if wanted != version => Err(Unmet::Changed { version }),
-            (Condition::Always, _)
-            | (Condition::Absent, None)
-            | (Condition::Present | Condition::Version(_), Some(_)) => Ok(()),
-        }
-    }
-
-    /// Returns the value after a patch. The coordinator has checked the patch and its filter.
-    fn patched(&self, patch: &Value, filter: Option<&str>) -> Result<Value, Unmet> {
-        let target: &[u8] = match &self.state.value {
-            Some(value) if value.content_type == ContentType::Json => &value.bytes,
-            Some(_) => return Err(Unmet::NotJson),
-            None if filter.is_some() => return Err(Unmet::Absent),
-            None => b"null",
-        };
-        let matches = |conditions| Query { conditions, ..Query::default() }.matches_json(target);
-        if filter.is_some_and(|filter| !Query::parse_where(filter).is_ok_and(matches)) {
-            return Err(Unmet::Unmatched { version: self.state.ledger.version });
-        }
-
-        let json = apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes)).map_err(|_| Unmet::NotJson)?;
-        if json.len() > VERSIONED_BYTES_MAX { Err(Unmet::TooLarge) } else { Ok(Value::json(json)) }
-    }
-
-    fn number(&self) -> Result<i64, Unmet> {
-        let Some(value) = &self.state.value else { return Ok(0) };
-        let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
-        text.and_then(|text| text.trim().parse().ok()).ok_or(Unmet::NotANumber)
+        let next = apply(&self.state, &write.change, write.fence, Version(self.last.0 + 1), self.wall)?;
+        self.state.ledger.fence = next.fence;
+        Ok(Done { number: next.number, ..self.write(next.value, next.lease) })
     }
 
     fn write(&mut self, value: Option<Value>, lease: Option<LeaseTerms>) -> Done {
@@ -262,6 +174,9 @@ const PRESENT_MS: u64 = 500;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX};
+    use shoal_protocol::object::ContentType;
+
     use super::*;
 
     const NOW: WallTime = WallTime(1_000_000);

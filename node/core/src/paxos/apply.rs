@@ -1,0 +1,104 @@
+//! The meaning of a write in a consistent keyspace, as a pure function of the key's state.
+//!
+//! Shape: `apply` checks the fencing token and the condition, and computes the key's next content. `ledger` stores it.
+//! Source: docs/design/conditional-writes.md.
+
+use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX, Version};
+use shoal_protocol::document::apply_merge_patch;
+use shoal_protocol::object::{ContentType, LeaseTerms, Value, Versioned};
+use shoal_protocol::query::Query;
+use shoal_protocol::time::WallTime;
+
+use crate::cluster::groups;
+
+/// The content of a key after a write.
+pub(super) struct NextContent {
+    pub(super) value: Option<Value>,
+    pub(super) lease: Option<LeaseTerms>,
+    pub(super) fence: Version,
+    /// The result of an addition.
+    pub(super) number: Option<i64>,
+}
+
+/// Returns what `change` makes of `state` if it is written as `version`, or why it is refused.
+pub(super) fn apply(
+    state: &Versioned,
+    change: &Change,
+    fence: Option<Version>,
+    version: Version,
+    wall: WallTime,
+) -> Result<NextContent, Unmet> {
+    let (greatest, lease) = (state.ledger.fence, state.ledger.lease);
+    let fence = fence.unwrap_or(greatest);
+    if fence < greatest && *change != (Change::Refence { wrong: greatest }) {
+        return Err(Unmet::Fenced { fence: greatest });
+    }
+
+    let next = |value, lease| NextContent { value, lease, fence, number: None };
+    let fitting = |value: Value| {
+        if value.bytes.len() > VERSIONED_BYTES_MAX { Err(Unmet::TooLarge) } else { Ok(next(Some(value), None)) }
+    };
+    let own_lease = |fence| lease.filter(|lease| lease.fence == fence).ok_or(Unmet::NotHeld);
+    match *change {
+        Change::Put { ref value, condition } => check(state, condition).map(|()| next(Some(value.clone()), None)),
+        Change::Delete { condition } => check(state, condition).map(|()| next(None, None)),
+        Change::Add { by, least, most } => {
+            let number = number(state)?;
+            let is_allowed = |sum: &i64| {
+                (by >= 0 || least.is_none_or(|least| *sum >= least))
+                    && (by <= 0 || most.is_none_or(|most| *sum <= most))
+            };
+            let beyond = if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
+            let sum = number.checked_add(by).filter(is_allowed).ok_or(beyond)?;
+            Ok(NextContent { number: Some(sum), ..next(Some(Value::json(sum.to_string())), None) })
+        }
+        Change::Acquire { ref value, lease_ms } => {
+            if let Some(LeaseTerms { fence, lease_ms }) = lease {
+                return Err(Unmet::Held { fence, lease_ms });
+            }
+            check(state, Condition::Absent)?;
+            Ok(next(Some(value.clone()), Some(LeaseTerms { fence: version, lease_ms })))
+        }
+        Change::Renew { fence } => own_lease(fence).map(|lease| next(state.value.clone(), Some(lease))),
+        Change::Release { fence } => own_lease(fence).map(|_| next(None, None)),
+        Change::Refence { .. } => Ok(next(state.value.clone(), lease)),
+        Change::Group(ref change) => fitting(groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?),
+        Change::Patch { ref patch, ref filter, condition } => {
+            check(state, condition)?;
+            fitting(patched(state, patch, filter.as_deref())?)
+        }
+    }
+}
+
+fn check(state: &Versioned, condition: Condition) -> Result<(), Unmet> {
+    match (condition, state.version()) {
+        (Condition::Absent, Some(version)) => Err(Unmet::Exists { version }),
+        (Condition::Present | Condition::Version(_), None) => Err(Unmet::Absent),
+        (Condition::Version(wanted), Some(version)) if wanted != version => Err(Unmet::Changed { version }),
+        (Condition::Always, _) | (Condition::Absent, None) | (Condition::Present | Condition::Version(_), Some(_)) => {
+            Ok(())
+        }
+    }
+}
+
+/// Returns the value after a patch. The coordinator has checked the patch and its filter.
+fn patched(state: &Versioned, patch: &Value, filter: Option<&str>) -> Result<Value, Unmet> {
+    let target: &[u8] = match &state.value {
+        Some(value) if value.content_type == ContentType::Json => &value.bytes,
+        Some(_) => return Err(Unmet::NotJson),
+        None if filter.is_some() => return Err(Unmet::Absent),
+        None => b"null",
+    };
+    let matches = |conditions| Query { conditions, ..Query::default() }.matches_json(target);
+    if filter.is_some_and(|filter| !Query::parse_where(filter).is_ok_and(matches)) {
+        return Err(Unmet::Unmatched { version: state.ledger.version });
+    }
+
+    apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes)).map(Value::json).map_err(|_| Unmet::NotJson)
+}
+
+fn number(state: &Versioned) -> Result<i64, Unmet> {
+    let Some(value) = &state.value else { return Ok(0) };
+    let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
+    text.and_then(|text| text.trim().parse().ok()).ok_or(Unmet::NotANumber)
+}
