@@ -721,7 +721,7 @@ class EveryMethod(WithLoop):
                     if isinstance(one, ShoalError):
                         raise one
                     if isinstance(one, Written):
-                        self.assertEqual((one.acks >= 2, one.version is None), (True, settings["conflict"] != "refuse"), method)
+                        self.assertEqual((one.acks >= 2, one.version is None), (True, "conflict" in settings), method)
                 self.assertTrue(not result.is_absent if method == "get" else result not in ([], 0), method)
             except ShoalError as error:
                 failures[method] = error.code
@@ -747,8 +747,8 @@ class EveryMethod(WithLoop):
 
     def refusals(self, settings: dict[str, Any]) -> dict[str, str]:
         """Returns the codes of the calls that must fail in a kind of keyspace."""
-        codes = {"replace": "changed"} if settings["conflict"] == "refuse" else dict.fromkeys(self.CONDITIONAL, "bad_request")
-        if settings["conflict"] == "refuse" or "ttl_max" in settings:
+        codes = {"replace": "changed"} if "consistent" in settings else dict.fromkeys(self.CONDITIONAL, "bad_request")
+        if "consistent" in settings or "ttl_max" in settings:
             codes["apply"] = "bad_request"
         if "ttl_max" in settings:
             codes["put_document"] = codes["patch"] = "bad_request"
@@ -761,7 +761,7 @@ class EveryMethod(WithLoop):
             {"conflict": "siblings"},
             {"conflict": "lww", "quorum": "sloppy", "ttl": 86400},
             {"conflict": "lww", "ttl_max": 86400},
-            {"conflict": "refuse"},
+            {"consistent": True},
         ]
         clients: list[Any] = [Client, AsyncClient]
         for number, (client, kind, layout) in enumerate(itertools.product(clients, kinds, ["collection", "key"])):
@@ -788,7 +788,7 @@ class EveryMethod(WithLoop):
             if request.url.path == "/healthz" or "Accept" in request.headers:
                 return real.handle_request(request)
             is_batch_write = "batch" in request.url.path and b'"get"' not in request.content
-            if is_batch_write or request.method == "DELETE" or request.method == "PUT" and b"conflict" in request.content:
+            if is_batch_write or request.method == "DELETE" or request.method == "PUT" and b"consistent" in request.content:
                 real.handle_request(request).read()
                 number = next(unrepeated) % len(foreign)
             elif (number := next(counts.setdefault((request.url.path, request.content), itertools.count()))) >= len(foreign):
@@ -797,10 +797,10 @@ class EveryMethod(WithLoop):
             return httpx.Response(status, headers={"Content-Type": content_type}, content=body)
 
         unknown = dict.fromkeys(["create_keyspace", "apply_many", "drop_index", "clear", "drop_keyspace"], "unknown")
-        for conflict in ("siblings", "refuse"):
+        for setting, value in (("conflict", "siblings"), ("consistent", True)):
             # With so many URLs the client does not pause.
             shoal = Client([urls[0]] * 20, token=token, timeout=TIMEOUT, transport=httpx.MockTransport(respond))
-            failures = await self.failures(shoal, f"foreign-{conflict}", {"conflict": conflict})
+            failures = await self.failures(shoal, f"foreign-{setting}", {setting: value})
             # A refusal says nothing about the earlier attempts, unless it is that of a condition.
-            refused = {method: code.replace("bad_request", "unknown") for method, code in self.refusals({"conflict": conflict}).items()}
+            refused = {method: code.replace("bad_request", "unknown") for method, code in self.refusals({setting: value}).items()}
             self.assertEqual(failures, {**refused, **unknown, **({"lock": "bad_request"} if "lock" in refused else {})})

@@ -40,8 +40,8 @@ pub use shoal_protocol::access::{CallerInfo, Credential, Grant, LimitsChange, Te
 pub use shoal_protocol::address::{Address, KeyspaceName};
 pub use shoal_protocol::causality::EncodedContext;
 pub use shoal_protocol::client::{
-    Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView, NodeEndpoint,
-    QuorumMode, Routes, Status, Written,
+    Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView,
+    NodeEndpoint, QuorumMode, Routes, Status, Written,
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
 pub use shoal_protocol::error::{Quota, RequestError, Resource};

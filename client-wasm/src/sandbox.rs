@@ -16,8 +16,8 @@ use bytes::{Bytes, BytesMut};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext};
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, Got, KeyspaceInfo, KeyspaceLayout,
-    KeyspaceRequest, KeyspaceSpec, Page, QuorumMode, Row, Scan, ScanScope, SessionGrant, Welcome, Write, Written,
+    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, Got, KeyspaceInfo, KeyspaceKind,
+    KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Page, Row, Scan, ScanScope, SessionGrant, Welcome, Write, Written,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -137,7 +137,7 @@ impl Sandbox {
     pub fn readings(&self, keyspace: &str) -> impl Iterator<Item = (&Place, &Object, Conflict)> {
         let info = self.keyspaces.values().find(|info| info.name.as_str() == keyspace);
         self.objects.iter().filter_map(move |(place, object)| {
-            let conflict = info.filter(|info| info.id == place.keyspace)?.spec.conflict;
+            let conflict = info.filter(|info| info.id == place.keyspace)?.spec.conflict();
             Some((place, object, conflict))
         })
     }
@@ -215,12 +215,7 @@ impl Sandbox {
         let id = if conflict == Conflict::DeleteWins { id.with_delete_wins() } else { id };
         let spec = KeyspaceSpec {
             class: ReplicationClass { n: 1, r: 0, w: 0 },
-            layout: KeyspaceLayout::Collection,
-            conflict,
-            quorum: QuorumMode::Strict,
-            ttl_s: None,
-            ttl_max_s: None,
-            no_dictionary: false,
+            ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(conflict))
         };
         self.keyspaces.entry(name.clone()).or_insert(KeyspaceInfo { id, name, spec }).clone()
     }

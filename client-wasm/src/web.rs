@@ -235,7 +235,7 @@ impl Engine {
     pub fn keyspaces(&self) -> JsValue {
         let keyspaces = list(self.tab.replica().keyspaces(), |KeyspaceInfo { name, spec, .. }, out| {
             let layout = if spec.layout == KeyspaceLayout::Key { "key" } else { "collection" };
-            let conflict = if spec.conflict == Conflict::DeleteWins { "delete_wins" } else { "" };
+            let conflict = if spec.conflict() == Conflict::DeleteWins { "delete_wins" } else { "" };
             members(&[("name", name.as_str()), ("layout", layout), ("conflict", conflict)], out);
         });
         keyspaces.into()
@@ -311,7 +311,7 @@ impl Engine {
     }
 
     fn conflict(&self, keyspace: KeyspaceId) -> Conflict {
-        self.keyspace(keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict)
+        self.keyspace(keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
     }
 
     fn act(&mut self, act: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) -> Array {

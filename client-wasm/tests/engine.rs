@@ -13,12 +13,12 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest,
 };
-use shoal_protocol::client::{KeyspaceSpec, QuorumMode, SessionGrant, Welcome};
+use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec, SessionGrant, Welcome};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
-use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
 use wasm_bindgen::{JsCast, JsValue};
@@ -117,15 +117,7 @@ fn page() -> Page {
     let (request, body) = page.request();
     let name = KeyspaceName::new("app").unwrap();
     assert_eq!(body, ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }));
-    let spec = KeyspaceSpec {
-        class: ReplicationClass { n: 3, r: 0, w: 0 },
-        layout: KeyspaceLayout::Collection,
-        conflict: Conflict::Siblings,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
     let info = KeyspaceInfo { id: KeyspaceId(1), name, spec };
     let response: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));
     page.hear(FrameKind::Response, request, |out| codec::encode_to(&response, out));

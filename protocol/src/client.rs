@@ -7,6 +7,7 @@
 //! To add an option to a request, add a field at the end of its type (docs/formats/evolution.md#messages). Requests
 //! have no `Default`, so the compiler then names every place that makes one.
 
+mod keyspace;
 mod lifetimes;
 mod request;
 mod scan;
@@ -23,12 +24,13 @@ use crate::conditional::Outcome;
 use crate::error::RequestError;
 use crate::feature::Features;
 use crate::healing::{Explanation, GcReport, RateOverride, RepairProgress, RepairView};
-use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ReplicationClass, ViewId};
+use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ViewId};
 use crate::member::{Liveness, Presence};
-use crate::object::{Conflict, Operation};
+use crate::object::Operation;
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
+pub use keyspace::{KeyspaceKind, KeyspaceSpec};
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 pub use scan::{Cursor, Find, Page, Scan, ScanScope};
@@ -301,55 +303,26 @@ pub struct Row {
 }
 
 /// Placement of a keyspace's keys. Fixed at creation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum KeyspaceLayout {
     /// The keys of a collection are stored together, in order. Needed for scans, watches and browser sync.
+    #[default]
     Collection,
     /// Each key is placed on its own, as in a plain key-value store.
     Key,
 }
 
 /// Which nodes' acknowledgements count for a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum QuorumMode {
     /// Only primaries. Reads from r > n - w replicas include the write.
+    #[default]
     Strict,
     /// Also fallbacks, if a primary does not respond in time; the response has their number. Reads may miss such
     /// a write until the fallbacks have handed it over.
     Sloppy,
-}
-
-/// The settings of a new keyspace. `metadata/changes.rs` of the node checks them, and `reports/keyspace.rs` has
-/// their JSON form. A new kind of keyspace is a variant of `KeyspaceLayout` or `Conflict`; the compiler then names
-/// the places that must treat it, except comparisons with `==` in `coordinator`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyspaceSpec {
-    /// Replicas and quorums; cannot be changed.
-    pub class: ReplicationClass,
-    /// Placement of keys; cannot be changed.
-    pub layout: KeyspaceLayout,
-    /// Treatment of concurrent register writes; cannot be changed.
-    pub conflict: Conflict,
-    /// Quorum mode; can be changed.
-    pub quorum: QuorumMode,
-    /// Default lifetime of register values in seconds; can be changed.
-    pub ttl_s: Option<u32>,
-    /// Makes this an *expiring keyspace*, whose keys leave no tombstones: the longest lifetime of a value in seconds.
-    /// Such a keyspace has only registers, under `lww`, and its `ttl_s` is at most this. Cannot be changed.
-    #[serde(default)]
-    pub ttl_max_s: Option<u32>,
-    /// Whether nodes compress the values without trained dictionaries, which keep fragments of deleted values on their
-    /// disks. Small values then take more space. Cannot be changed.
-    #[serde(default)]
-    pub no_dictionary: bool,
-}
-
-impl KeyspaceSpec {
-    /// Returns whether this is a *consistent keyspace*, whose reads and writes are linearizable.
-    #[must_use]
-    pub const fn is_consistent(&self) -> bool {
-        matches!(self.conflict, Conflict::Refuse)
-    }
 }
 
 /// Changes of a keyspace's settings; `None` leaves a setting unchanged.

@@ -251,7 +251,7 @@ class Cluster:
     def write(self, request: Request, deadline: float) -> Call[Written]:
         """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its path."""
         settings = yield from self.settings_of(request.path.removeprefix("data/"), deadline)
-        if settings["conflict"] == "refuse":
+        if settings.get("consistent"):
             return Written.decided((yield from self.decide(request, deadline, itemgetter("version"))), settings["n"])
         if settings.get("ttl_max"):
             # An expiring keyspace takes no numbered writes.

@@ -270,7 +270,7 @@ class Keyspace:
     @staticmethod
     def of(document: Json) -> Keyspace:
         """Reads a keyspace."""
-        if not document.keys() >= {"conflict", "n"}:
+        if not document.keys() >= {"layout", "n"}:
             raise ValueError("not a keyspace")
         return Keyspace(document.pop("name"), document)
 

@@ -19,7 +19,7 @@ from ._pages import Pages, key_range, scanning
 from ._queries import Queries
 
 T = TypeVar("T")
-Conflict = Literal["siblings", "lww", "delete_wins", "refuse"]
+Conflict = Literal["siblings", "lww", "delete_wins"]
 Quorum = Literal["strict", "sloppy"]
 
 #: Longest pause before `update` reads a consistent key again.
@@ -117,12 +117,12 @@ class Methods(Queries):
         deadline = yield from self._wait_for_key(address)
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
-        if conflict != "refuse":
+        if conflict is not None:
             seen = after or ((yield from self._read_before_write(address, deadline, w)) if conflict == "siblings" else seen)
         if after and expires_in is None and expires_at is None:
             expires_at = after.expires_at
         request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w})
-        return (yield from self._cluster.write(_with_terms(request, after if conflict == "refuse" else None, fence), deadline))
+        return (yield from self._cluster.write(_with_terms(request, after if conflict is None else None, fence), deadline))
 
     @method
     def update(self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None) -> Call[Written]:
@@ -132,7 +132,7 @@ class Methods(Queries):
         consistent keyspace, `merge` gets no value or one, and is called again.
         """
         deadline = yield from self._wait_for_key(address)
-        is_consistent = (yield from self._conflict_at(address, deadline)) == "refuse"
+        is_consistent = (yield from self._conflict_at(address, deadline)) is None
         while True:
             seen = yield from self._read(address, deadline)
             replaced = Entry([]) if is_consistent else seen
@@ -275,12 +275,13 @@ class Methods(Queries):
                 yield Sleep(PAUSE_MAX_SECONDS)
 
     @method
-    def create_keyspace(self, /, name: str, *, conflict: Conflict, **settings: Any) -> Call[None]:
-        """Creates a keyspace, or raises `keyspace_exists`. With `refuse` it is consistent.
+    def create_keyspace(self, /, name: str, *, conflict: Conflict | None = None, consistent: bool = False, **settings: Any) -> Call[None]:
+        """Creates a keyspace, or raises `keyspace_exists`. It needs either `conflict` or `consistent=True`.
 
         The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max` and `no_dictionary`.
         """
-        return self._change_keyspace("PUT", name, encode_json({"conflict": conflict, **settings}))
+        kind = {"consistent": consistent, **({"conflict": conflict} if conflict else {})}
+        return self._change_keyspace("PUT", name, encode_json({**kind, **settings}))
 
     @method
     def drop_keyspace(self, name: str) -> Call[None]:
@@ -298,12 +299,13 @@ class Methods(Queries):
     ) -> Call[Written]:
         """Applies an operation after a read: with its context, or in a consistent keyspace with its version."""
         deadline = yield from self._wait_for_key(address)
-        if after and (yield from self._conflict_at(address, deadline)) != "refuse":
+        if after and (yield from self._conflict_at(address, deadline)) is not None:
             operation, after = operation.after(after), None
         return (yield from self._cluster.write(_with_terms(_post(address, operation, parameters), after, fence), deadline))
 
-    def _conflict_at(self, address: Address | str, deadline: float) -> Call[str]:
-        return str((yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"])
+    def _conflict_at(self, address: Address | str, deadline: float) -> Call[Conflict | None]:
+        """Returns the conflict mode; `None` in a consistent keyspace."""
+        return (yield from self._cluster.settings_of(Address.path_of(address), deadline)).get("conflict")
 
     def _decide(self, address: Address | str, operation: Json, wanted: str, **optional: Any) -> Call[int]:
         """Applies an operation to a consistent key, and returns one member of the response."""

@@ -70,7 +70,7 @@ impl Batch {
 
     /// Adds an operation. If it depends on the current state, the key is read first.
     pub fn operate(&mut self, key: &Key, operation: Operation) {
-        let must_read = nested::observes(&operation) || operation.needs_document(key.info.spec.conflict);
+        let must_read = nested::observes(&operation) || operation.needs_document(key.info.spec.conflict());
         let observed = if must_read { None } else { Some(Arc::default()) };
         let operation = Some(key.timed(operation));
         self.items.push(Item { key: key.clone(), operation, observed });

@@ -139,7 +139,7 @@ impl Key {
     /// See docs/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if the operation changes
     /// fields of an absent document.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
-        let conflict = self.info.spec.conflict;
+        let conflict = self.info.spec.conflict();
         let is_patch = matches!(operation, Operation::Patch(_));
         let needs_read = if is_patch { operation.needs_read(conflict) } else { nested::observes(&operation) };
         if !needs_read && !operation.needs_document(conflict) {
@@ -176,7 +176,7 @@ impl Key {
     /// Returns whether writes can succeed without a quorum of the key's replicas.
     pub(super) fn is_relaxed(&self) -> bool {
         let (Options { w, quorum, .. }, spec) = (&self.options, &self.info.spec);
-        quorum.unwrap_or(spec.quorum) == QuorumMode::Sloppy || w.is_some_and(|w| spec.class.is_weak_write(w))
+        quorum.unwrap_or(spec.quorum()) == QuorumMode::Sloppy || w.is_some_and(|w| spec.class.is_weak_write(w))
     }
 
     /// Applies an operation for which no quorum could be read: to what one replica has, or else as concurrent with all content. A removal
@@ -194,13 +194,13 @@ impl Key {
     /// Checks that the fields that `operation` changes can show in what was read.
     pub(super) fn check_target(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
         let wall = self.client.engine.clock.now().wall;
-        read.observed().object.check_target(operation, self.info.spec.conflict, wall)?;
+        read.observed().object.check_target(operation, self.info.spec.conflict(), wall)?;
         self.check_lifetime(read, operation)
     }
 
     /// Checks that the fields that `operation` changes can live as long as this handle demands.
     pub(super) fn check_lifetime(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
-        let conflict = self.info.spec.conflict;
+        let conflict = self.info.spec.conflict();
         let Some(wanted) = self.expiry().filter(|_| operation.needs_document(conflict)) else { return Ok(()) };
         let wall = self.client.engine.clock.now().wall;
         Ok(check_within(read.observed().object.document_lifetime(conflict, wall), wanted)?)

@@ -51,7 +51,7 @@ impl Engine {
     /// Reads one object. `options` replaces the key's own options.
     pub(super) async fn get(self: &Arc<Self>, key: &Key, options: &Options) -> Result<Read, Error> {
         let deadline = self.deadline(options.deadline);
-        if key.info.spec.is_consistent() && options.r.is_none() {
+        if key.info.spec.kind.has_versions() && options.r.is_none() {
             let ClientResponse::Got(got) = Box::pin(self.propose(key, None, deadline)).await? else {
                 return Err(not_a("object"));
             };
@@ -270,7 +270,7 @@ pub(super) fn decode(bytes: &bytes::Bytes) -> Result<Object, Error> {
 
 /// Returns the version and the lease of an object, if its keyspace is consistent.
 pub(super) fn version_in(info: &KeyspaceInfo, object: &Object) -> (Option<Version>, Option<LeaseTerms>) {
-    let state = info.spec.is_consistent().then(|| Versioned::of(object)).flatten();
+    let state = info.spec.kind.has_versions().then(|| Versioned::of(object)).flatten();
     state.map(|state| (state.version(), state.ledger.lease)).unwrap_or_default()
 }
 

@@ -1,9 +1,9 @@
 //! The access policy of the cluster, and the identity of this client under it (docs/login.md).
 
 use shoal_protocol::access::CallerInfo;
-use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::ReplicationClass;
-use shoal_protocol::object::Conflict;
+use shoal_protocol::client::{
+    AccessRequest, ClientRequest, ClientResponse, KeyspaceKind, KeyspaceLayout, KeyspaceSpec,
+};
 use shoal_protocol::policy::{ACCESS_KEYSPACE, Policy};
 
 use super::Client;
@@ -52,12 +52,5 @@ impl Client {
 }
 
 /// A dictionary would keep the addresses of withdrawn invitations.
-const ACCESS: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Refuse,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: true,
-};
+const ACCESS: KeyspaceSpec =
+    KeyspaceSpec { no_dictionary: true, ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::Consistent) };

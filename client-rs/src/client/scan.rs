@@ -307,7 +307,7 @@ impl Scan {
             };
             let keys = page.rows.iter().map(key).collect::<Result<Vec<_>, _>>()?;
 
-            if scan.info.spec.is_consistent() {
+            if scan.info.spec.kind.has_versions() {
                 let keys: Vec<_> = keys.iter().map(Key::versioned).collect();
                 for some in keys.chunks(PAGE_ROWS_DEFAULT as usize) {
                     let deletes: Vec<_> = some.iter().map(|key| key.delete(Condition::Always)).collect();
@@ -394,7 +394,7 @@ impl Scan {
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
         let object = self.request.values.then(|| decode(&row.object)).transpose()?;
-        let (conflict, wall) = (self.info.spec.conflict, self.client.time());
+        let (conflict, wall) = (self.info.spec.conflict(), self.client.time());
         let view = object.as_ref().map(|object| object.view(conflict, wall));
         let lifetime = object.as_ref().and_then(|object| object.document_lifetime(conflict, wall));
         let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();

@@ -70,7 +70,7 @@ impl Versioned {
     /// # Errors
     /// `unavailable` and others: see docs/errors.md.
     pub async fn read(&self) -> Result<Current, Error> {
-        if !self.key.info.spec.is_consistent() {
+        if !self.key.info.spec.kind.has_versions() {
             let reason = format!("keyspace `{}` is not consistent, so it has no versions", self.key.info.name);
             return Err(RequestError::BadRequest { reason }.into());
         }

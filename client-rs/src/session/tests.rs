@@ -4,23 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use shoal_protocol::client::{KeyspaceLayout, QuorumMode};
-use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
+use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Element, Patch, Value, View, merge};
 use shoal_protocol::time::Instant;
 
 use super::*;
 
 const DAY_MS: u64 = 86_400_000;
-const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const SPEC: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
 
 fn session() -> Session {
     Session::new(SessionGrant { actor: Actor::session(10, 7), mac: [0; 16], lag_days: 0 })
@@ -207,7 +199,7 @@ fn a_wrong_clock_of_another_client_does_not_change_the_dates_of_writes() {
 
 #[test]
 fn the_expiry_is_fixed_when_bound_and_a_value_can_have_its_own() {
-    let spec = KeyspaceSpec { ttl_s: Some(60), ..SPEC };
+    let spec = SPEC.with_ttl(Some(60));
     let mut session = session();
     let own = Value { expires_at: Some(WallTime(7)), ..Value::json("2") };
     for (value, expected) in [(Value::json("1"), WallTime(5 * DAY_MS + 60_000)), (own, WallTime(7))] {

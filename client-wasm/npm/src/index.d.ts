@@ -128,7 +128,7 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    */
   collection<T = unknown>(path: string, options?: CollectionOptions): Collection<T>;
   /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node responds. */
-  keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict: string }[]>;
+  keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict?: string; consistent?: true }[]>;
   /**
    * Asks the nodes for the collections of a keyspace, in no particular order. They read all of their content, and the
    * token must allow that. `complete` is false if a row is too large to be read.

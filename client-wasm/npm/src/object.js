@@ -10,7 +10,7 @@ import { exactValues, order } from './terms.js';
 
 // The numbers of `Conflict`.
 const LWW = 1;
-const DELETE_WINS = 3;
+const DELETE_WINS = 2;
 const VERSION_WITH_FLOOR = 3;
 const MARKER = '\0';
 const CONTENT_TYPES = ['application/json', 'application/octet-stream', 'application/msgpack'];

@@ -335,7 +335,7 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
     return { status: 412, json: { detail: 'refused' } };
   };
   const responses = {
-    '/v1/keyspaces': () => ({ json: [{ name: 'names', layout: 'key', conflict: 'refuse' }] }),
+    '/v1/keyspaces': () => ({ json: [{ name: 'names', layout: 'key', consistent: true }] }),
     '/v1/data/names/ada': key({ json: { key: 'ada', type: 'register', values: [{ json: 1 }], version: 7 } }),
     '/v1/data/names/bob': key({ status: 404, json: { code: 'not_found' } }),
   };

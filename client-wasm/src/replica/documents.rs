@@ -89,7 +89,7 @@ impl Replica {
         // An offline patch of a document that its device showed is concurrent with a delete, and is no error.
         if is_online || entry.changes.first().is_some_and(Path::is_empty) {
             found.merge_into(&entry.acked.object);
-            verdict = found.check_target(&entry.operation, info.spec.conflict, now.wall).and(verdict);
+            verdict = found.check_target(&entry.operation, info.spec.conflict(), now.wall).and(verdict);
         }
         if let Err(error) = verdict {
             return self.refused(id, error, out);

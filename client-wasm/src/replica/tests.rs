@@ -8,7 +8,7 @@ mod offline;
 mod server;
 mod store;
 
-use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Element, Object, Patch, Value, View, merge};
 use shoal_protocol::time::{Day, WallTime};
@@ -27,12 +27,7 @@ fn start() -> Now {
 pub(crate) fn keyspace() -> KeyspaceInfo {
     let spec = KeyspaceSpec {
         class: ReplicationClass { n: 2, r: 0, w: 0 },
-        layout: KeyspaceLayout::Collection,
-        conflict: Conflict::Siblings,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
+        ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings))
     };
     KeyspaceInfo { id: KeyspaceId(1), name: shoal_protocol::address::KeyspaceName::new("app").unwrap(), spec }
 }

@@ -71,7 +71,7 @@ impl Replica {
 
         let mut changes = Vec::new();
         if is_document || operation.writes_base() {
-            if is_told && spec.conflict.is_lww() {
+            if is_told && spec.conflict().is_lww() {
                 changes = shown.changes(&operation, now.wall);
             } else if !is_told && reading.is_none() {
                 // A state that was fetched once may be outdated, and must not refuse a write that reads first.
@@ -80,8 +80,8 @@ impl Replica {
         }
         let is_due = !changes.is_empty() && (!is_told || !self.delivery.is_connected());
         let reads = (is_document || is_due).then_some(Reads { is_due, count: 0 });
-        if is_told && (matches!(operation, Operation::Patch(_)) || operation.needs_document(spec.conflict)) {
-            shown.check_target(&operation, spec.conflict, now.wall).map_err(WriteError::Unmet)?;
+        if is_told && (matches!(operation, Operation::Patch(_)) || operation.needs_document(spec.conflict())) {
+            shown.check_target(&operation, spec.conflict(), now.wall).map_err(WriteError::Unmet)?;
         }
 
         let mut base = Seen::default();

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use hdrhistogram::Histogram;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_client::{Conflict, Key, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass, value};
+use shoal_client::{Conflict, Key, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, value};
 use shoal_protocol::client::Status;
 use shoal_protocol::object::Operation;
 use shoal_server::testing::Cluster;
@@ -142,15 +142,7 @@ pub(crate) fn metric(status: &Status, name: &str) -> Outcome<u64> {
     Ok(found.ok_or_else(|| format!("metric `{name}` not found"))?.1)
 }
 
-const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Lww,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const KEYSPACE: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
 /// Concurrent requests while the keys are first written.
 const CONCURRENCY: usize = 64;
 /// One minute; no request takes longer.

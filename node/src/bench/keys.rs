@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_client::{Client, Collection, Condition, Element, Error, Key, Keyspace, Scan, Value, Version, value};
-use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
 use shoal_protocol::object::{Conflict, Operation, Patch};
 
 use super::Args;
@@ -39,12 +39,18 @@ impl Keys {
             Failure::usage(format!("`{}` {wrong}", args.keyspace))
                 .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
         };
-        if matches!(mix, Mix::Replace | Mix::Add | Mix::Update) && !spec.is_consistent() {
-            return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
-        } else if spec.is_consistent() && !matches!(mix, Mix::Replace | Mix::Add | Mix::Update | Mix::Get | Mix::C) {
-            return Err(other("is consistent, and takes only the mixes replace, add, update, get and c"));
-        } else if spec.conflict == Conflict::Siblings {
-            return Err(other("keeps siblings, where a put is a read and a write"));
+        let is_conditional = matches!(mix, Mix::Replace | Mix::Add | Mix::Update);
+        match spec.kind {
+            KeyspaceKind::Merging { .. } if is_conditional => {
+                return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
+            }
+            KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => {
+                return Err(other("keeps siblings, where a put is a read and a write"));
+            }
+            KeyspaceKind::Consistent if !is_conditional && !matches!(mix, Mix::Get | Mix::C) => {
+                return Err(other("is consistent, and takes only the mixes replace, add, update, get and c"));
+            }
+            KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => {}
         }
 
         let collections = match spec.layout {
@@ -129,7 +135,7 @@ impl Keys {
     pub(super) async fn write_all(&self, mix: Mix, args: &Args) -> Result<(), Failure> {
         let rng = RefCell::new(ChaCha8Rng::seed_from_u64(u64::MAX));
         // Elsewhere a patch creates its document, and needs no read.
-        let is_whole = self.keyspace.info().spec.conflict == Conflict::DeleteWins;
+        let is_whole = self.keyspace.info().spec.conflict() == Conflict::DeleteWins;
         let content = || {
             Ok::<Vec<Operation>, Error>(match mix.content() {
                 Content::Json => vec![put_json(args.value_bytes as usize, &mut rng.borrow_mut())],
@@ -149,7 +155,7 @@ impl Keys {
             self.first.chunks(keys_per_task).zip(self.versions.chunks(keys_per_task)).map(async |(chunk, versions)| {
                 for (key, version) in chunk.iter().zip(versions) {
                     for operation in &content()? {
-                        match operation.value().filter(|_| self.keyspace.info().spec.is_consistent()) {
+                        match operation.value().filter(|_| self.keyspace.info().spec.kind.has_versions()) {
                             Some(value) => {
                                 version.set(Some(key.versioned().put_value(value.clone(), Condition::Always).await?))
                             }

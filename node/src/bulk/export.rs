@@ -116,7 +116,7 @@ async fn copy(
 ) -> Result<ExportState, Failure> {
     let scan_from = |partition, cursor| {
         let mut scan = WholeScan::new(args.r.into_iter().fold(keyspace.scan_partition(partition), Scan::r), cursor);
-        scan.can_list = !keyspace.info().spec.is_consistent();
+        scan.can_list = !keyspace.info().spec.kind.has_votes();
         scan
     };
     let cursor = (!state.cursor.is_empty()).then(|| state.cursor.parse()).transpose().map_err(Error::Request)?;

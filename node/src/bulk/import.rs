@@ -115,14 +115,14 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     check_collection(&args, &keyspace)?;
-    if args.if_absent && !keyspace.info().spec.is_consistent() {
+    if args.if_absent && !keyspace.info().spec.kind.has_versions() {
         return Err(Failure::usage(format!(
             "--if-absent needs a consistent keyspace, and `{}` is not one",
             args.keyspace
         )));
     }
     // A consistent keyspace keeps each document as one value.
-    args.documents &= !keyspace.info().spec.is_consistent();
+    args.documents &= !keyspace.info().spec.kind.has_versions();
 
     if args.dry_run {
         return preview::run(&args, &keyspace, client.time(), out);

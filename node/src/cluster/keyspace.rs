@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use serde_json::json;
 use shoal_client::{Client, Count};
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use shoal_server::json::reports::KeyspaceDocument;
@@ -48,13 +48,12 @@ pub(crate) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
-    /// How concurrent writes to a register are resolved: keep all values as siblings, keep the last one, or be consistent:
-    /// a majority decides on each write, and refuses those whose condition does not hold. `delete_wins` is `lww` for documents:
-    /// a late patch does not bring a deleted one back.
+    /// How concurrent writes to a register are resolved: keep all values as siblings, or keep the last one. `delete_wins` is
+    /// `lww` for documents: a late patch does not bring a deleted one back.
     #[arg(long, value_enum, required_unless_present = "consistent")]
     conflict: Option<ConflictArg>,
-    /// Create a consistent keyspace, for unique names, locks and stock. The same as `--conflict consistent`.
-    #[arg(long, conflicts_with = "conflict")]
+    /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each write.
+    #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl", "ttl_max"])]
     consistent: bool,
     /// How keys are distributed: all keys of a collection together and in order, or each key separately.
     #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
@@ -107,8 +106,6 @@ enum ConflictArg {
     Lww,
     #[value(name = "delete_wins", alias = "delete-wins")]
     DeleteWins,
-    #[value(alias = "refuse")]
-    Consistent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -138,21 +135,20 @@ impl QuorumArg {
 
 impl CreateArgs {
     fn spec(&self) -> KeyspaceSpec {
+        let (quorum, ttl_s, ttl_max_s) = (self.quorum.mode(), self.ttl, self.ttl_max);
+        let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s };
         KeyspaceSpec {
             class: ReplicationClass { n: self.n, r: self.r.unwrap_or(MAJORITY), w: self.w.unwrap_or(MAJORITY) },
             layout: match self.layout {
                 LayoutArg::Collection => KeyspaceLayout::Collection,
                 LayoutArg::Key => KeyspaceLayout::Key,
             },
-            conflict: match self.conflict {
-                Some(ConflictArg::Siblings) => Conflict::Siblings,
-                Some(ConflictArg::Lww) => Conflict::Lww,
-                Some(ConflictArg::DeleteWins) => Conflict::DeleteWins,
-                Some(ConflictArg::Consistent) | None => Conflict::Refuse,
+            kind: match self.conflict {
+                Some(ConflictArg::Siblings) => merging(Conflict::Siblings),
+                Some(ConflictArg::Lww) => merging(Conflict::Lww),
+                Some(ConflictArg::DeleteWins) => merging(Conflict::DeleteWins),
+                None => KeyspaceKind::Consistent,
             },
-            quorum: self.quorum.mode(),
-            ttl_s: self.ttl,
-            ttl_max_s: self.ttl_max,
             no_dictionary: self.no_dictionary,
         }
     }
@@ -204,7 +200,7 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return keyspaces.iter().try_for_each(|info| out.document(&KeyspaceDocument::from(info)));
     }
-    let head = ["NAME", "N", "R", "W", "LAYOUT", "CONFLICT", "QUORUM", "TTL", "ID"].map(str::to_owned).to_vec();
+    let head = ["NAME", "N", "R", "W", "LAYOUT", "KIND", "QUORUM", "TTL", "ID"].map(str::to_owned).to_vec();
     let rows = keyspaces.iter().map(|info| {
         let class = info.spec.class;
         vec![
@@ -223,7 +219,7 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
 }
 
 fn lifetime(info: &KeyspaceInfo) -> String {
-    match (info.spec.ttl_s, info.spec.ttl_max_s) {
+    match (info.spec.ttl_s(), info.spec.ttl_max_s()) {
         (Some(ttl), Some(max)) => format!("{ttl} s, at most {max} s"),
         (Some(ttl), None) => format!("{ttl} s"),
         (None, _) => "never".to_owned(),
@@ -238,16 +234,16 @@ const fn layout(info: &KeyspaceInfo) -> &'static str {
 }
 
 const fn conflict(info: &KeyspaceInfo) -> &'static str {
-    match info.spec.conflict {
-        Conflict::Siblings => "siblings",
-        Conflict::Lww => "lww",
-        Conflict::DeleteWins => "delete_wins",
-        Conflict::Refuse => "consistent",
+    match info.spec.kind {
+        KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => "siblings",
+        KeyspaceKind::Merging { conflict: Conflict::Lww, .. } => "lww",
+        KeyspaceKind::Merging { conflict: Conflict::DeleteWins, .. } => "delete_wins",
+        KeyspaceKind::Consistent => "consistent",
     }
 }
 
 const fn quorum(info: &KeyspaceInfo) -> &'static str {
-    match info.spec.quorum {
+    match info.spec.quorum() {
         QuorumMode::Strict => "strict",
         QuorumMode::Sloppy => "sloppy",
     }

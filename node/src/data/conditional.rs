@@ -83,7 +83,7 @@ impl ConditionArgs {
         has_other_condition: bool,
     ) -> Result<Option<Versioned>, Failure> {
         let is_conditional = has_other_condition || self != Self::default();
-        if is_conditional || client.keyspace(address.keyspace.as_str()).await?.info().spec.is_consistent() {
+        if is_conditional || client.keyspace(address.keyspace.as_str()).await?.info().spec.kind.has_versions() {
             return Ok(Some(self.fence.of(versioned(client, address).await?)));
         }
         Ok(None)
@@ -106,7 +106,7 @@ impl FenceArg {
 
 /// Returns a key, and fails if its keyspace is not consistent.
 pub(crate) async fn versioned(client: &Client, address: &Address) -> Result<Versioned, Failure> {
-    if !client.keyspace(address.keyspace.as_str()).await?.info().spec.is_consistent() {
+    if !client.keyspace(address.keyspace.as_str()).await?.info().spec.kind.has_versions() {
         let reason =
             format!("keyspace `{}` is not consistent, so it has no versions, conditions or locks", address.keyspace);
         return Err(Failure::usage(reason).hint(

@@ -6,7 +6,7 @@
 
 use shoal_client::{Change, Client, nested};
 use shoal_protocol::address::Address;
-use shoal_protocol::client::Written;
+use shoal_protocol::client::{KeyspaceKind, Written};
 use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
 
 use super::conditional::{self, ConditionArgs};
@@ -108,13 +108,16 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
         return Ok(key.document().put(&document).await?);
     }
 
-    let conflict = target.conflict(client).await?;
+    let conflict = match client.keyspace(target.address.keyspace.as_str()).await?.info().spec.kind {
+        KeyspaceKind::Merging { conflict, .. } => conflict,
+        KeyspaceKind::Consistent => return Ok(key.operate(target.wrap(Operation::Put { value })).await?),
+    };
     let operation = target.wrap(match conflict {
-        Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse => Operation::Put { value },
+        Conflict::Lww | Conflict::DeleteWins => Operation::Put { value },
         Conflict::Siblings if args.blind => Operation::AddSibling { value },
         Conflict::Siblings => Operation::Replace { value },
     });
-    if args.blind || conflict == Conflict::Refuse {
+    if args.blind {
         return Ok(key.operate(operation).await?);
     }
 

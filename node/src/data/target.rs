@@ -4,7 +4,7 @@ use serde::Serialize;
 use shoal_client::{Client, Key, Snapshot, nested};
 use shoal_protocol::address::Address;
 use shoal_protocol::client::Written;
-use shoal_protocol::object::{Conflict, ContentType, Operation, TypeTag, Value, View};
+use shoal_protocol::object::{ContentType, Operation, TypeTag, Value, View};
 use shoal_server::json::record::{self, Name, Typed};
 use shoal_server::json::reports::Versioning;
 
@@ -114,11 +114,6 @@ impl Target {
     pub(crate) async fn read_as(&self, connect: &Connect, wanted: TypeTag) -> Result<Option<View>, Failure> {
         let snapshot = self.read(connect).await?;
         Ok(nested::typed_at(snapshot.view().clone(), &self.path, wanted)?)
-    }
-
-    /// Returns the conflict mode of the keyspace.
-    pub(crate) async fn conflict(&self, client: &Client) -> Result<Conflict, Failure> {
-        Ok(client.keyspace(self.address.keyspace.as_str()).await?.info().spec.conflict)
     }
 
     async fn key(&self, client: &Client) -> Result<Key, Failure> {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value as Json, json};
 use shoal_client::Client;
-use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::policy::Policy;
 use shoal_server::auth::jwks;
@@ -129,7 +129,8 @@ impl DevLogin {
 
         let before = client.list_keyspaces().await.ok();
         for name in policy.keyspaces() {
-            readiness::ensure_keyspace(client, name.as_str(), KeyspaceLayout::Collection, Conflict::DeleteWins).await?;
+            let kind = KeyspaceKind::merging(Conflict::DeleteWins);
+            readiness::ensure_keyspace(client, name.as_str(), KeyspaceLayout::Collection, kind).await?;
             if before.as_ref().is_some_and(|all| all.iter().all(|info| info.name.as_str() != name.as_str())) {
                 note(format_args!("note: created the keyspace `{name}`, which the policy names"));
             }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use shoal_client::url::ClusterUrl;
 use shoal_client::{Client, Error};
-use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::ReplicationClass;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::object::Conflict;
 use tokio::time::{Instant, sleep};
 
@@ -21,12 +20,12 @@ pub(super) async fn of_cluster(url: &ClusterUrl, token: &str, login: Option<&Dev
     }
 
     let client = Client::builder().access_token(token).connect(&url.to_string()).await?;
-    for (name, layout, conflict) in [
-        ("cache", KeyspaceLayout::Key, Conflict::Lww),
-        ("core", KeyspaceLayout::Collection, Conflict::Refuse),
-        ("docs", KeyspaceLayout::Collection, Conflict::DeleteWins),
+    for (name, layout, kind) in [
+        ("cache", KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww)),
+        ("core", KeyspaceLayout::Collection, KeyspaceKind::Consistent),
+        ("docs", KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::DeleteWins)),
     ] {
-        ensure_keyspace(&client, name, layout, conflict).await?;
+        ensure_keyspace(&client, name, layout, kind).await?;
     }
 
     if let Some(login) = login {
@@ -36,7 +35,7 @@ pub(super) async fn of_cluster(url: &ClusterUrl, token: &str, login: Option<&Dev
         }
     }
     // A policy that names `app` has created it for documents.
-    ensure_keyspace(&client, "app", KeyspaceLayout::Collection, Conflict::Siblings).await
+    ensure_keyspace(&client, "app", KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings)).await
 }
 
 /// Creates a keyspace, unless one of this name exists.
@@ -44,18 +43,9 @@ pub(super) async fn ensure_keyspace(
     client: &Client,
     name: &str,
     layout: KeyspaceLayout,
-    conflict: Conflict,
+    kind: KeyspaceKind,
 ) -> Result<(), Failure> {
-    let spec = KeyspaceSpec {
-        class: ReplicationClass { n: 3, r: 0, w: 0 },
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
-    match client.create_keyspace(name, spec).await {
+    match client.create_keyspace(name, KeyspaceSpec::new(layout, kind)).await {
         Err(error) if error.code() != "keyspace_exists" => Err(error.into()),
         Ok(_) | Err(_) => Ok(()),
     }

@@ -25,13 +25,13 @@ impl KeyspaceSpec {
             return Err(PatchError::InvalidPart.into());
         }
         if let Operation::Patch(patch) = operation
-            && !self.conflict.is_lww()
+            && !self.conflict().is_lww()
         {
             patch.replace_siblings();
         }
 
-        operation.expire_by_default(self.ttl_s.map(|ttl_s| after(wall, ttl_s)));
-        let Some(ttl_max_s) = self.ttl_max_s else { return Ok(()) };
+        operation.expire_by_default(self.ttl_s().map(|ttl_s| after(wall, ttl_s)));
+        let Some(ttl_max_s) = self.ttl_max_s() else { return Ok(()) };
         if matches!(operation, Operation::Delete) {
             *operation = Operation::Put { value: Value::emptied() };
         }
@@ -62,7 +62,7 @@ impl KeyspaceSpec {
         if delta.outlasts_an_expiry() {
             return Err(cannot_expire());
         }
-        self.ttl_max_s.map_or(Ok(()), |ttl_max_s| check(delta.only_value(), delta.hlc_max().wall(), ttl_max_s))
+        self.ttl_max_s().map_or(Ok(()), |ttl_max_s| check(delta.only_value(), delta.hlc_max().wall(), ttl_max_s))
     }
 }
 
@@ -109,20 +109,20 @@ mod tests {
 
     use super::*;
     use crate::causality::Dot;
-    use crate::client::{KeyspaceLayout, QuorumMode};
-    use crate::id::{Actor, ReplicationClass};
+    use crate::client::{KeyspaceKind, KeyspaceLayout, QuorumMode};
+    use crate::id::Actor;
     use crate::object::{Conflict, Mint, Patch, bind};
     use crate::time::Hlc;
 
-    const SPEC: KeyspaceSpec = KeyspaceSpec {
-        class: ReplicationClass { n: 3, r: 0, w: 0 },
-        layout: KeyspaceLayout::Key,
-        conflict: Conflict::Lww,
-        quorum: QuorumMode::Strict,
-        ttl_s: Some(60),
-        ttl_max_s: Some(80),
-        no_dictionary: false,
-    };
+    const SPEC: KeyspaceSpec = KeyspaceSpec::new(
+        KeyspaceLayout::Key,
+        KeyspaceKind::Merging {
+            conflict: Conflict::Lww,
+            quorum: QuorumMode::Strict,
+            ttl_s: Some(60),
+            ttl_max_s: Some(80),
+        },
+    );
 
     fn put(expires_at: Option<u64>) -> Operation {
         Operation::Put { value: Value { expires_at: expires_at.map(WallTime), ..Value::json("1") } }

@@ -103,7 +103,7 @@ impl Glance<'_> {
             }
         }
         Ok(match self.conflict {
-            Conflict::Siblings | Conflict::Refuse => any_shows,
+            Conflict::Siblings => any_shows,
             Conflict::Lww | Conflict::DeleteWins => greatest_shows,
         })
     }

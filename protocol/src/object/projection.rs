@@ -16,14 +16,12 @@ use crate::time::{Hlc, WallTime};
 
 /// How a keyspace treats concurrent register values. Fixed when the keyspace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Conflict {
     /// Every concurrent value is shown.
     Siblings,
     /// The value with the greatest (hlc, dot) is shown.
     Lww,
-    /// There are no concurrent values, because a majority decides on each write. This makes a *consistent keyspace*; see
-    /// `conditional`.
-    Refuse,
     /// Like `Lww`, but a map shows only after a whole write. So a patch cannot bring a deleted document back.
     DeleteWins,
 }

@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_view_shows_the_value_and_never_the_ledger() {
-        let view = |ballot| state(ballot).object().view(Conflict::Refuse, WallTime(0));
+        let view = |ballot| state(ballot).object().view(Conflict::Siblings, WallTime(0));
 
         assert_eq!(view(10_001), View::Register { values: vec![Value::json("10001")] });
         assert_eq!(view(10_002), View::Absent);

@@ -49,6 +49,8 @@ pub struct Summarize {
     pub above_bytes: u32,
     /// The keyspace's setting.
     pub conflict: Conflict,
+    /// See `KeyspaceKind::has_votes`.
+    pub has_votes: bool,
     /// The sender's time. It decides what has expired, so that a replica with a fast clock hides nothing.
     pub wall: WallTime,
 }
@@ -59,8 +61,7 @@ impl Summarize {
     #[must_use]
     pub fn may_be_live(&self, object: &Bytes) -> bool {
         let is_vote = || Object::context_in(object).is_ok_and(|context| Standing::of(&context).is_vote());
-        Object::is_absent_in(object, self.conflict, self.wall) == Ok(false)
-            || (self.conflict == Conflict::Refuse && !is_vote())
+        Object::is_absent_in(object, self.conflict, self.wall) == Ok(false) || (self.has_votes && !is_vote())
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use rustix::time::{ClockId, clock_gettime};
-use shoal_client::{Conflict, Key, KeyspaceSpec, value};
+use shoal_client::{Conflict, Key, KeyspaceKind, KeyspaceSpec, value};
 use shoal_protocol::object::Operation;
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
@@ -131,5 +131,5 @@ pub fn median(metrics: impl Iterator<Item = f64>) -> f64 {
     metrics.get(metrics.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-const KEYSPACE: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
+const KEYSPACE: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
 const VALUE_BYTES: usize = 256;

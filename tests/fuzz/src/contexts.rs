@@ -6,7 +6,7 @@ use bytes::Bytes;
 use shoal_core::coordinator::{rewrite_scan_cursor, rewrite_watch_cursor};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext};
-use shoal_protocol::client::{Cursor, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode, Scan, decode_seen};
+use shoal_protocol::client::{Cursor, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Scan, decode_seen};
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Lsn, NodeId};
 use shoal_protocol::object::Conflict;
@@ -80,12 +80,7 @@ fn cursor(bytes: &Bytes, rewrite: fn(&Bytes) -> Option<Bytes>) -> bool {
 fn scan_cursor(bytes: &[u8], order: Option<&str>) -> Option<Bytes> {
     let spec = KeyspaceSpec {
         class: CLASS,
-        layout: KeyspaceLayout::Collection,
-        conflict: Conflict::Lww,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
+        ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Lww))
     };
     let info = KeyspaceInfo { id: PLACE.keyspace, name: KeyspaceName::new("app").ok()?, spec };
     rewrite_scan_cursor(bytes, info, Query { order: order.and_then(|path| path.parse().ok()), ..Query::default() })

@@ -11,7 +11,7 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext};
 use shoal_protocol::client::{
     ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Got, KeyspaceInfo,
-    KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, NodeEndpoint, Page, QuorumMode, Routes, Row, ScanScope,
+    KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, NodeEndpoint, Page, Routes, Row, ScanScope,
     SessionGrant, Welcome, Written,
 };
 use shoal_protocol::codec;
@@ -88,15 +88,7 @@ impl FakeCluster {
         let keyspace = |id, name: &str, layout, conflict| KeyspaceInfo {
             id: KeyspaceId(id),
             name: KeyspaceName::new(name).unwrap(),
-            spec: KeyspaceSpec {
-                class: CLASS,
-                layout,
-                conflict,
-                quorum: QuorumMode::Strict,
-                ttl_s: None,
-                ttl_max_s: None,
-                no_dictionary: false,
-            },
+            spec: KeyspaceSpec { class: CLASS, ..KeyspaceSpec::new(layout, KeyspaceKind::merging(conflict)) },
         };
 
         Self(Arc::new(Mutex::new(World {

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_protocol::client::Written;
+use shoal_protocol::client::{KeyspaceKind, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Operation, Path, Value};
 
@@ -42,7 +42,10 @@ impl Register {
     /// # Errors
     /// See `put`.
     pub fn put_value(&self, value: Value) -> impl Future<Output = Result<Written, Error>> + use<> {
-        let put = (self.key.info.spec.conflict != Conflict::Siblings).then(|| self.operate(Operation::Put { value }));
+        let put = match self.key.info.spec.kind {
+            KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => None,
+            KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => Some(self.operate(Operation::Put { value })),
+        };
         let reason = "`put` does not read first; in a siblings keyspace use `replace`, `update` or `add_sibling`";
         async move { put.ok_or_else(|| RequestError::BadRequest { reason: reason.into() })?.await }
     }

@@ -6,7 +6,8 @@ use super::*;
 
 /// Returns a server with the document `json` at `note`, and two browsers that hold it.
 pub(super) fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
-    let info = KeyspaceInfo { spec: KeyspaceSpec { conflict, ..keyspace().spec }, ..keyspace() };
+    let info =
+        KeyspaceInfo { spec: KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..keyspace().spec }, ..keyspace() };
     let [mut browser, mut other] = [(); 2].map(|()| Browser::holding(start(), &info, &collection("notes")));
     let mut server = Server::new();
     write(&mut other, whole_write(json).unwrap());

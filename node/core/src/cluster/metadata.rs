@@ -171,8 +171,7 @@ impl ClusterMetadata {
             MetadataInput::Persisted { version } => self.persisted(version, out),
             MetadataInput::Change(change) => {
                 let request = change.request;
-                let started = self.changes.begin(now, change, &mut self.copies.working, &mut self.rng);
-                match started {
+                match self.changes.begin(now, change, &mut self.copies.working, &mut self.rng) {
                     Some(verdict) => out.push(MetadataEffect::Verdict { request, verdict }),
                     None => self.copies.version += 1,
                 }

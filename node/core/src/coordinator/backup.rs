@@ -46,7 +46,7 @@ impl ChangeListing {
         if index >= PARTITIONS_COUNT {
             return Err(RequestError::BadRequest { reason: "no such partition".into() });
         }
-        validate::no_replies(r.filter(|_| spec.is_consistent()))?;
+        validate::no_replies(r.filter(|_| spec.kind.has_votes()))?;
 
         let partition = Partition { class: spec.class, index };
         let readable = around.readable_replicas(partition);

@@ -126,7 +126,7 @@ impl Confirming {
 
         // A page has no absent rows.
         let is_page = matches!(response, ClientResponse::Page(_));
-        if is_page && Object::is_absent_in(&got.object, Conflict::Refuse, WallTime(0)) != Ok(false) {
+        if is_page && Object::is_absent_in(&got.object, Conflict::Siblings, WallTime(0)) != Ok(false) {
             self.absent.insert(index);
         }
         let row = &mut rows_of(response)[index];

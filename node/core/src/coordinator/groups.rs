@@ -169,7 +169,8 @@ fn row_call(
         return Err(NO_ROW);
     }
     let found = around.keyspaces.values().find(|info| info.name.as_str() == ACCESS_KEYSPACE);
-    let Some(info) = found.filter(|info| info.spec.is_consistent() && info.spec.layout == KeyspaceLayout::Key) else {
+    let Some(info) = found.filter(|info| info.spec.kind.has_versions() && info.spec.layout == KeyspaceLayout::Key)
+    else {
         let reason = "groups need the consistent keyspace `access` with layout key, which `shoal policy apply` creates";
         return Err(RequestError::NotServing { reason: reason.into() });
     };

@@ -3,7 +3,7 @@
 
 use shoal_protocol::access::Rights;
 use shoal_protocol::backup::BackupRequest;
-use shoal_protocol::client::{DataRequest, Get};
+use shoal_protocol::client::{DataRequest, Get, KeyspaceKind};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, RequestId};
 use shoal_protocol::peer::PeerResponse;
@@ -40,13 +40,14 @@ impl Op {
         rights: &Rights,
         request: DataRequest,
     ) -> Result<Self, RequestError> {
-        let is_consistent = |id| around.keyspaces.get(&id).is_some_and(|info| info.spec.is_consistent());
         match request {
-            DataRequest::Get(get) if is_consistent(get.place.keyspace) => {
-                Proposing::of_get(around, get).map(|read| Self::Proposing(Box::new(read)))
-            }
+            DataRequest::Get(get) => match around.keyspaces.get(&get.place.keyspace).map(|info| info.spec.kind) {
+                Some(KeyspaceKind::Consistent) => {
+                    Proposing::of_get(around, get).map(|op| Self::Proposing(Box::new(op)))
+                }
+                Some(KeyspaceKind::Merging { .. }) | None => Read::new(around, get).map(|op| Self::Read(Box::new(op))),
+            },
             DataRequest::Propose(proposal) => Proposing::new(around, proposal).map(|op| Self::Proposing(Box::new(op))),
-            DataRequest::Get(get) => Read::new(around, get).map(|read| Self::Read(Box::new(read))),
             DataRequest::GetPart(get, footprint) => {
                 Read::partial(around, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
             }

@@ -35,7 +35,7 @@ pub(crate) struct Proposing {
 impl Proposing {
     pub(crate) fn new(around: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
         let info = validate::keyspace(around, proposal.place.keyspace)?;
-        if !info.spec.is_consistent() {
+        if !info.spec.kind.has_versions() {
             let reason =
                 format!("keyspace `{}` is not consistent, so it has no versions, conditions or locks", info.name);
             return Err(RequestError::BadRequest { reason });

@@ -32,6 +32,7 @@ use super::{ClusterView, OpContext, Step, VIEW_RETRY, backup, validate};
 pub(crate) struct Read {
     place: Place,
     conflict: Conflict,
+    has_votes: bool,
     /// The client has seen this context, and the response must contain it. Its seal was verified.
     min_ctx: Option<EncodedContext>,
     pub(super) partition: Partition,
@@ -106,7 +107,7 @@ impl Read {
         let (mut tally, weak) = validate::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
         get.min_ctx.iter().try_for_each(|seen| validate::sealed(around, &get.place, seen))?;
         // The rows of an expiring keyspace end with their contexts, so no replica may have what the client has seen.
-        let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s.is_none());
+        let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s().is_none());
 
         let primaries = around.rings.owners(partition);
         let is_catching_up = |node: &&NodeId| around.is_catching_up(**node);
@@ -117,7 +118,8 @@ impl Read {
         primaries.iter().filter(is_catching_up).for_each(|node| tally.lose(*node));
 
         Ok(Self {
-            conflict: info.spec.conflict,
+            conflict: info.spec.conflict(),
+            has_votes: info.spec.kind.has_votes(),
             min_ctx,
             partition,
             r: get.r,
@@ -381,7 +383,7 @@ impl Read {
     }
 
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
-        (self.is_pinned && self.conflict == Conflict::Refuse).then_some(self.place.keyspace)
+        (self.is_pinned && self.has_votes).then_some(self.place.keyspace)
     }
 
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {

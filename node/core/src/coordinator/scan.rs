@@ -166,7 +166,7 @@ impl ScanPages {
         }
         let is_serial = is_busy || self.work.is_spent(bytes_max);
         let (number, candidate) = self.reads.begin(if is_serial { 1 } else { self.reads_max(bytes_max) })?;
-        let r = if Rule::NamedKeysAreRead.is_broken() && !self.selection.is_consistent() {
+        let r = if Rule::NamedKeysAreRead.is_broken() && !self.selection.has_votes() {
             Some(1)
         } else {
             self.selection.scan.r

@@ -8,7 +8,8 @@ use shoal_protocol::access::Rights;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedContext};
 use shoal_protocol::client::{
-    self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode,
+    self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec,
+    QuorumMode,
 };
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::Resource;
@@ -76,12 +77,7 @@ impl Scene {
         let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
         let spec = KeyspaceSpec {
             class: CLASS,
-            layout: KeyspaceLayout::Collection,
-            conflict: Conflict::Siblings,
-            quorum: QuorumMode::Strict,
-            ttl_s: None,
-            ttl_max_s: None,
-            no_dictionary: false,
+            ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings))
         };
         let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
 

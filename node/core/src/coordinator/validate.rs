@@ -9,7 +9,9 @@
 use shoal_protocol::access::{Action, Right, Rights};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
-use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
+use shoal_protocol::client::{
+    DataRequest, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, QuorumMode, Write, check_contexts,
+};
 use shoal_protocol::conditional::{Change, Proposal};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
@@ -139,12 +141,15 @@ pub(crate) fn no_replies(r: Option<u8>) -> Result<(), RequestError> {
 
 /// Checks that a keyspace takes writes that are merged.
 pub(crate) fn merges(info: &KeyspaceInfo) -> Result<(), RequestError> {
-    if !info.spec.is_consistent() {
-        return Ok(());
+    match info.spec.kind {
+        KeyspaceKind::Merging { .. } => Ok(()),
+        KeyspaceKind::Consistent => Err(RequestError::BadRequest {
+            reason: format!(
+                "keyspace `{}` is consistent: it has only versioned values, and no types that merge",
+                info.name
+            ),
+        }),
     }
-    let reason =
-        format!("keyspace `{}` is consistent: it has only versioned values, and no types that merge", info.name);
-    Err(RequestError::BadRequest { reason })
 }
 
 /// Verifies and decodes a context that a client presents for `place`.
@@ -217,8 +222,8 @@ pub(crate) fn time_known(
     let Some(expires) = is_doubtful.then(expires).flatten() else { return Ok(()) };
 
     // A wrong date is replaced by the next write, but a wrong expiry stays.
-    let expires = expires || info.spec.ttl_s.is_some();
-    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict.is_lww()).map(clock_dispute);
+    let expires = expires || info.spec.ttl_s().is_some();
+    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict().is_lww()).map(clock_dispute);
     let reason = dispute.or_else(|| step_ms.filter(|_| expires).map(clock_step));
     reason.map_or(Ok(()), |reason| Err(RequestError::NotServing { reason }))
 }

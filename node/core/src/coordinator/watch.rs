@@ -19,7 +19,6 @@ use std::time::Duration;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
-use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::{self, Changes, WatchRequest};
@@ -151,7 +150,7 @@ impl Watch {
 
     /// The rows of a shared poll are confirmed before its watches get them.
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
-        (self.watched.conflict == Conflict::Refuse && self.poll.is_some()).then_some(self.watched.place.keyspace)
+        (self.watched.has_votes && self.poll.is_some()).then_some(self.watched.place.keyspace)
     }
 
     /// Returns the request that cancels the replica request `request_id` for changes.

@@ -102,7 +102,7 @@ impl Write {
         let has_value = delta.has_value();
         validate::time_known(around, info, || has_value.then(|| !delta.expiring().is_empty()))?;
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
-        let must_win = (info.spec.conflict.is_lww() && has_value).then_some(write.must_win);
+        let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
         let payload = Payload::Bound {
             delta: write.delta,
             visitor: write.can_fall_back.then_some(session),
@@ -128,7 +128,7 @@ impl Write {
 
         let primaries = around.rings.owners(partition);
         let validators = Validators::of(around, &primaries);
-        let mode = wanted.quorum.unwrap_or(info.spec.quorum);
+        let mode = wanted.quorum.unwrap_or(info.spec.quorum());
         let fallbacks = Fallbacks::of(around, mode, partition, &primaries);
 
         // Refuse at once if the reachable nodes cannot make a quorum.

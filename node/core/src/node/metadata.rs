@@ -179,8 +179,8 @@ impl Node {
         let keyspaces = self.cluster.metadata.keyspaces().values();
         let no_dictionary =
             Arc::new(keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect());
-        let lww = keyspaces.filter(|info| info.spec.conflict.is_lww());
-        let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s)).collect());
+        let lww = keyspaces.filter(|info| info.spec.conflict().is_lww());
+        let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s())).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
         let keyspaces = Arc::new(self.cluster.metadata.keyspaces().clone());
         let indexes = Arc::new(self.indexes());

@@ -48,7 +48,7 @@ impl Node {
                 KeyspaceQuotas {
                     name: info.name.clone(),
                     class: info.spec.class,
-                    is_lww: info.spec.conflict.is_lww(),
+                    is_lww: info.spec.conflict().is_lww(),
                     limits: metadata.state().quotas(info.id),
                 },
             )

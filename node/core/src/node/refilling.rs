@@ -20,7 +20,7 @@ impl Node {
         if let PeerRequest::Replica(read) = &request
             && is_refill(read)
             && let Some(info) = self.cluster.metadata.keyspace_by_id(read.keyspace())
-            && info.spec.is_consistent()
+            && info.spec.kind.has_votes()
         {
             let store = self.own_store_generation(read.partition(info.spec.class));
             if store.refill.0 > 0 {

@@ -146,7 +146,7 @@ impl Node {
             }
         }
 
-        let consistent = self.cluster.metadata.keyspaces().values().filter(|info| info.spec.is_consistent());
+        let consistent = self.cluster.metadata.keyspaces().values().filter(|info| info.spec.kind.has_votes());
         held.consistent = consistent.map(|info| info.id).collect();
         held.keyspaces = held_by.keyspaces.clone();
         self.repairs.held_by = Some(held_by);

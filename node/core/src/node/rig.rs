@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, QuorumMode, Status,
+    ClientCall, ClientRequest, ClientResponse, KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Status,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
@@ -162,7 +162,7 @@ impl Rig {
     }
 
     pub(super) fn consistent_keyspace(&mut self) -> KeyspaceId {
-        self.create(KeyspaceName::new("core").unwrap(), KeyspaceSpec { conflict: Conflict::Refuse, ..spec() })
+        self.create(KeyspaceName::new("core").unwrap(), KeyspaceSpec { kind: KeyspaceKind::Consistent, ..spec() })
     }
 
     fn create(&mut self, name: KeyspaceName, spec: KeyspaceSpec) -> KeyspaceId {
@@ -187,15 +187,7 @@ impl Rig {
 }
 
 pub(super) fn spec() -> KeyspaceSpec {
-    KeyspaceSpec {
-        class: CLASS,
-        layout: KeyspaceLayout::Key,
-        conflict: Conflict::Siblings,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    }
+    KeyspaceSpec { class: CLASS, ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings)) }
 }
 
 /// Returns a place whose partition is in number `cell` of `cells`.

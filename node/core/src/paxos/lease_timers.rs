@@ -107,7 +107,7 @@ impl LeaseTimers {
 
 /// Returns how many reachable replicas propose for a key before this node; `None` if this node does not hold the key any more.
 fn rank(around: ClusterView<'_>, key: &RowKey) -> Option<u32> {
-    around.keyspaces.get(&key.keyspace()).filter(|info| info.spec.is_consistent())?;
+    around.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
     let mut owners = around.rings.owners(key.partition());
     order_proposers(&key.place(), &mut owners);
     let reachable = owners.iter().filter(|node| around.alive.contains(node));

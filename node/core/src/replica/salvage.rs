@@ -130,7 +130,7 @@ impl<T: Clone> Replica<T> {
         }
 
         let kept = merge(visible.object(), delta);
-        let content = visible.object().missing_in(&kept, &(day.plus(1)..=delta.purged_through()), info.spec.conflict);
+        let content = visible.object().missing_in(&kept, &(day.plus(1)..=delta.purged_through()), info.spec.conflict());
         let is_lost = isolated.contains(&visible.lsn()) && !content.may_be_summed_in(&kept);
         self.save(cx.now.wall, &DroppedContent { place, content, is_lost })
     }
@@ -148,7 +148,7 @@ impl<T: Clone> Replica<T> {
             return Ok(());
         }
         let info = self.salvage.keyspaces.get(&key.keyspace());
-        let Some(info) = info.filter(|info| !info.spec.is_consistent()) else { return Ok(()) };
+        let Some(info) = info.filter(|info| !info.spec.kind.has_votes()) else { return Ok(()) };
         let mut visible = match cx.load(&mut self.store, key, &mut self.store_effects) {
             // A partition with a damaged row is not settled.
             Err(Unserved::Refused(Refusal::NotSynced)) => return Ok(()),
@@ -157,7 +157,7 @@ impl<T: Clone> Replica<T> {
 
         let row = visible.object();
         let merged = merge(row, delta);
-        let new_through = |day| merged.missing_in(row, &(self.calendar.horizon.plus(1)..=day), info.spec.conflict);
+        let new_through = |day| merged.missing_in(row, &(self.calendar.horizon.plus(1)..=day), info.spec.conflict());
         self.salvage.late_count += u64::from(new_through(late).has_ended_content(late));
         let content = new_through(self.salvage.attested_day(cx.partition));
         self.save(cx.now.wall, &DroppedContent { place: key.place(), content, is_lost: false })
@@ -177,7 +177,7 @@ impl<T: Clone> Replica<T> {
         }
         if let Some(info) = self.salvage.keyspaces.get(&key.keyspace()) {
             let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-            let content = hint.missing_in(visible.object(), &(Day::NONE..=horizon), info.spec.conflict);
+            let content = hint.missing_in(visible.object(), &(Day::NONE..=horizon), info.spec.conflict());
             self.save(cx.now.wall, &DroppedContent { place: key.place(), content, is_lost: false })?;
         }
         Ok(Some(hint.sifted(horizon)))
@@ -190,7 +190,7 @@ impl<T: Clone> Replica<T> {
         // A clock that is wrong must not make a value look expired.
         let passed = self.calendar.trusted.map_or(wall, |day| wall.min(WallTime(u64::from(day.0) * WallTime::DAY_MS)));
         // The fields of a patch are saved, too, although they come without the marker of their document.
-        let conflict = if info.spec.conflict.is_lww() { Conflict::Lww } else { info.spec.conflict };
+        let conflict = if info.spec.conflict().is_lww() { Conflict::Lww } else { info.spec.conflict() };
         let view = content.view(conflict, passed);
         if view == View::Absent || Rule::Salvages.is_broken() {
             return Ok(());

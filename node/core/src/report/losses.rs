@@ -42,7 +42,7 @@ impl OperatorView<'_> {
         }
 
         let recovering = self.listed(self.replaced.keys().filter(|node| !lost.nodes.contains(node)));
-        if !recovering.is_empty() && self.metadata.keyspaces().values().any(|info| info.spec.is_consistent()) {
+        if !recovering.is_empty() && self.metadata.keyspaces().values().any(|info| info.spec.kind.has_votes()) {
             warnings.push(format!(
                 "{recovering} lost data, and cannot vote on consistent keys before the votes are recovered from other \
                  replicas, which needs no command"

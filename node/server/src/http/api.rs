@@ -172,7 +172,7 @@ async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem>
     accept::check_no_events(&headers)?;
     let reading: ReadParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
-    let is_consistent = target.info.spec.is_consistent();
+    let is_consistent = target.info.spec.kind.has_versions();
     if !is_consistent {
         unsupported::check_unconditional(&headers, true)?;
     }
@@ -202,7 +202,7 @@ async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) ->
     let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
     let sent = sent_write(&target, &headers, RequestedChange::Operation(operation))?;
     if writing.r#as == Representation::Record {
-        sent.seen.is_said(target.info.spec.conflict)?;
+        sent.seen.is_said(target.info.spec.kind)?;
     }
     target.write(&caller, &writing, sent).await
 }
@@ -241,7 +241,7 @@ async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) 
 
 /// Returns a write with what its headers say.
 fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedChange) -> Result<SentWrite, Problem> {
-    if !target.info.spec.is_consistent() {
+    if !target.info.spec.kind.has_versions() {
         unsupported::check_unconditional(headers, false)?;
     }
     Ok(SentWrite {

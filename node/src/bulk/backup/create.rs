@@ -135,7 +135,7 @@ impl Args {
         }
         let bar = progress::bytes(None).with_message(format!("of {}", info.name));
         let (r, frame_bytes) =
-            (self.r.filter(|_| !info.spec.is_consistent()), FRAME_BYTES.min(self.part_bytes as usize));
+            (self.r.filter(|_| !info.spec.kind.has_votes()), FRAME_BYTES.min(self.part_bytes as usize));
         let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, absences, bar: &bar };
         let partitions = stream::iter(0..PARTITIONS_COUNT).map(|index| backup.save(index));
         let saved = partitions.buffer_unordered(self.jobs.into()).try_collect().await;

@@ -7,7 +7,7 @@
 use std::iter::Sum;
 use std::{fmt, io};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::PARTITIONS_COUNT;
@@ -54,6 +54,7 @@ pub(super) struct Saved {
     pub(super) name: KeyspaceName,
     /// The keyspace's id in its cluster. A keyspace that is dropped and created again gets another id.
     pub(super) id: String,
+    #[serde(deserialize_with = "saved_settings")]
     pub(super) settings: KeyspaceSettings,
     #[serde(default)]
     pub(super) indexes: Vec<SavedIndex>,
@@ -127,7 +128,7 @@ impl Manifest {
         let saved = |info: &KeyspaceInfo| Saved {
             name: info.name.clone(),
             id: info.id.to_string(),
-            settings: info.spec.into(),
+            settings: KeyspaceSettings(info.spec),
             indexes: Vec::new(),
             quotas: SavedQuotas::new(),
             parts: Vec::new(),
@@ -268,6 +269,16 @@ impl Sum for RecordCounts {
             bytes: all.bytes + one.bytes,
         })
     }
+}
+
+/// Reads the settings of a keyspace. Earlier manifests mark a consistent one by a conflict mode.
+fn saved_settings<'de, D: Deserializer<'de>>(from: D) -> Result<KeyspaceSettings, D::Error> {
+    let mut settings = serde_json::Value::deserialize(from)?;
+    if settings["conflict"] == "refuse" {
+        settings["conflict"].take();
+        settings["consistent"] = true.into();
+    }
+    serde_json::from_value(settings).map_err(de::Error::custom)
 }
 
 fn date_of(now: WallTime) -> String {

@@ -136,12 +136,9 @@ struct OpenRun {
 }
 
 impl OpenRun {
-    fn new(lines: impl Read + 'static) -> Self {
-        Self { lines: BufReader::new(Box::new(lines)), head: Vec::new() }
-    }
-
     fn of_zstd(stored: impl Read + 'static) -> io::Result<Self> {
-        zstd::Decoder::with_buffer(BufReader::new(stored)).map(Self::new)
+        let lines = zstd::Decoder::with_buffer(BufReader::new(stored))?;
+        Ok(Self { lines: BufReader::new(Box::new(lines)), head: Vec::new() })
     }
 
     /// Returns the collection and the key of the next line; `None` at the end.

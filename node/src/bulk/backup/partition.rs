@@ -117,7 +117,7 @@ impl PartitionBackup<'_, '_> {
             }
 
             // A listing makes the replicas read all rows twice, so it is only for writers that could outrun the scan.
-            if pages_count.is_multiple_of(COMPARED_PAGES) && !self.shared.keyspace.info().spec.is_consistent() {
+            if pages_count.is_multiple_of(COMPARED_PAGES) && !self.shared.keyspace.info().spec.kind.has_votes() {
                 let present = insist(async || self.reader.position().await).await?;
                 scan.can_list = present.writes_since(&compared_at) > take(&mut rows_count) / 2;
                 compared_at = present;

@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
+use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::policy::ACCESS_KEYSPACE;
 use shoal_protocol::time::WallTime;
@@ -138,7 +138,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
             counts.note_left_out();
         }
-        if KeyspaceSpec::from(saved.settings).is_consistent() {
+        if saved.settings.0.kind.has_versions() {
             note(format_args!(
                 "note: the backup has no locks, and its sequences repeat the numbers that were taken since; \
                  stop earlier holders and advance the sequences before clients use {into}"
@@ -206,12 +206,12 @@ impl Restore<'_> {
         }
 
         if self.args.as_new {
-            if info.spec.ttl_s.is_some() && info.spec.ttl_max_s.is_none() {
+            if info.spec.ttl_s().is_some() && info.spec.ttl_max_s().is_none() {
                 let failure = format!("`{into}` has a default ttl, so restored values without an expiry would get one");
                 let hint = format!("`shoal keyspace set {into} --ttl none` removes it; set it again after the restore");
                 return Err(Failure::new(CONFIG, failure).hint(hint));
             }
-            let is_same = info.spec.layout == KeyspaceSpec::from(saved.settings).layout;
+            let is_same = info.spec.layout == saved.settings.0.layout;
             let failure =
                 || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));
             return if is_same { Ok(TargetState::Living) } else { Err(failure()) };
@@ -229,15 +229,16 @@ impl Restore<'_> {
         }
 
         let here = info.spec;
-        let there = KeyspaceSpec::from(saved.settings);
+        let there = saved.settings.0;
         // A default ttl would shorten the life of values without an expiry. An expiring keyspace has no such values.
-        let is_ttl_right = here.ttl_max_s == there.ttl_max_s && (here.ttl_s.is_none() || here.ttl_max_s.is_some());
-        if (here.layout, here.conflict) != (there.layout, there.conflict)
+        let is_ttl_right = here.ttl_s().is_none() || here.ttl_max_s().is_some();
+        if (here.layout, here.with_quorum(there.quorum()).with_ttl(there.ttl_s()).kind) != (there.layout, there.kind)
             || !is_ttl_right
             || there.no_dictionary && !here.no_dictionary
         {
-            let failure =
-                format!("`{into}` is empty, but its layout, conflict mode, ttl or dictionary differs from the backup");
+            let failure = format!(
+                "`{into}` is empty, but its kind, layout, conflict mode, ttl or dictionary differs from the backup"
+            );
             return Err(
                 Failure::new(CONFIG, failure).hint("drop it; the restore then creates it with the saved settings")
             );
@@ -252,11 +253,11 @@ impl Restore<'_> {
         into: &KeyspaceName,
         there: TargetState,
     ) -> Result<LineCounts, Failure> {
-        let settings = KeyspaceSpec::from(saved.settings);
+        let settings = saved.settings.0;
         match there {
             TargetState::Nothing => {
-                let ttl_s = settings.ttl_max_s.and(settings.ttl_s);
-                self.client.create_keyspace(into.as_str(), KeyspaceSpec { ttl_s, ..settings }).await?;
+                let ttl_s = settings.ttl_max_s().and(settings.ttl_s());
+                self.client.create_keyspace(into.as_str(), settings.with_ttl(ttl_s)).await?;
             }
             TargetState::Empty | TargetState::Living => {}
             TargetState::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
@@ -287,7 +288,7 @@ impl Restore<'_> {
         if !self.args.as_new {
             // Quotas come after the records, because the saved data can exceed them.
             quotas::restore(&saved.quotas, &self.client, into).await?;
-            let change = KeyspaceChange { quorum: Some(settings.quorum), ttl_s: Some(settings.ttl_s) };
+            let change = KeyspaceChange { quorum: Some(settings.quorum()), ttl_s: Some(settings.ttl_s()) };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
         Ok(finished.lines)

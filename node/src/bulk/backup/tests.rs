@@ -7,7 +7,7 @@ use bytes::Bytes;
 use object_store::memory::InMemory;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_client::{Conflict, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass, Value, View};
+use shoal_client::{Conflict, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Value, View};
 use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT};
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record;
@@ -44,9 +44,7 @@ impl Rig {
     }
 
     async fn plan(&self, cluster: &str, full: bool) -> Result<Manifest, Failure> {
-        let (class, layout) = (ReplicationClass { n: 3, r: 0, w: 0 }, KeyspaceLayout::Key);
-        let (conflict, quorum) = (Conflict::Lww, QuorumMode::Strict);
-        let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false };
+        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
         let info = KeyspaceInfo { id: KeyspaceId(self.keyspace), name: KeyspaceName::new("app").unwrap(), spec };
         FullSchedule { full, full_every: 7 }.plan(&self.repository, cluster.into(), &[info], self.now()).await
     }

@@ -16,9 +16,9 @@ use futures_util::future::join_all;
 use shoal_client::session::Session;
 use shoal_client::{Batch, BatchResponse, Client, Error, Key, Keyspace, Snapshot};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::BATCH_COUNT_MAX;
+use shoal_protocol::client::{BATCH_COUNT_MAX, KeyspaceKind};
 use shoal_protocol::conditional::{Condition, Unmet};
-use shoal_protocol::object::{Conflict, Operation, View};
+use shoal_protocol::object::{Operation, View};
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 use tokio::sync::{Mutex, OnceCell};
@@ -134,7 +134,7 @@ impl<'a> Applier<'a> {
     ) -> Result<(), Failure> {
         let client = self.restoring.get_or_try_init(|| self.connect.open_restoring()).await?;
         // Stores rely on `ttl_max`, so no client can exceed it.
-        if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s {
+        if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s() {
             let end = WallTime(client.time().0 + 1_000 * u64::from(ttl_max_s));
             open.iter_mut().for_each(|open| expiry::shorten(&mut open.line.record.view, end));
         }
@@ -200,7 +200,7 @@ impl<'a> Applier<'a> {
 
     fn leave_out_expired(&self, open: &mut Vec<PendingLine>, outcomes: &mut Vec<LineOutcome>) {
         let now = if self.without_expiry { self.saved_at } else { self.client.time() };
-        let (conflict, without_expiry) = (self.keyspace.info().spec.conflict, self.without_expiry);
+        let (conflict, without_expiry) = (self.keyspace.info().spec.conflict(), self.without_expiry);
         for expired in open.extract_if(.., |one| !expiry::prune(&mut one.line.record, conflict, now, without_expiry)) {
             outcomes.extend(expired.line.outcomes(Ok(LineEffect::Expired)));
         }
@@ -216,7 +216,8 @@ impl<'a> Applier<'a> {
         open.iter().for_each(|open| batch.read(&open.key));
         for (open, response) in open.iter().zip(send(batch).await?) {
             let BatchResponse::Read(there) = response? else { continue };
-            let steps = steps(&open.line.record.view, there.view(), self.keyspace.info().spec.conflict, self.counters);
+            let steps =
+                steps(&open.line.record.view, there.view(), self.keyspace.info().spec.conflict(), self.counters);
             count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
         }
         Ok(count)
@@ -232,7 +233,7 @@ impl<'a> Applier<'a> {
                 refused.extend(line.outcomes(Err(why)));
                 continue;
             }
-            let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict);
+            let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict());
             match self.key(&line.record) {
                 Ok((key, place)) => {
                     open.push(PendingLine { line, key, place, is_blind, is_beyond: false, omits_hidden: false })
@@ -254,11 +255,13 @@ impl<'a> Applier<'a> {
 
     /// Tries to apply every line, in order.
     async fn attempt(&self, client: &Client, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
-        let conflict = self.keyspace.info().spec.conflict;
-        if conflict == Conflict::Refuse {
-            let puts = lines.iter().map(|open| put_versioned(open, self.condition, self.is_restore));
-            return join_all(puts).await.into_iter().collect();
-        }
+        let conflict = match self.keyspace.info().spec.kind {
+            KeyspaceKind::Merging { conflict, .. } => conflict,
+            KeyspaceKind::Consistent => {
+                let puts = lines.iter().map(|open| put_versioned(open, self.condition, self.is_restore));
+                return join_all(puts).await.into_iter().collect();
+            }
+        };
 
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
         let snapshots = self.read(lines, &mut tried).await?;

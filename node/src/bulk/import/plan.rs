@@ -328,7 +328,7 @@ impl<'a> Planner<'a> {
                 // This removes none of the types that an earlier attempt has written.
                 _ if at > 0 || is_repeated || (self.is_mixed && shown.is_empty()) => Operation::AddSibling { value },
                 Conflict::Siblings => Operation::Replace { value },
-                Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse => Operation::Put { value },
+                Conflict::Lww | Conflict::DeleteWins => Operation::Put { value },
             };
             self.operate(path, operation);
         }

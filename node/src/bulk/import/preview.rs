@@ -17,7 +17,7 @@ use crate::terminal::failure::{Failure, IMPORT, INPUT};
 use crate::terminal::output::{Output, note, plural};
 
 pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Output) -> Result<(), Failure> {
-    let conflict = keyspace.info().spec.conflict;
+    let conflict = keyspace.info().spec.conflict();
     let expired_by = if args.without_expiry { WallTime(0) } else { now };
     let Input { lines, form, .. } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
@@ -65,7 +65,7 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
 
 /// Returns a record with its collection, if its address and its kind are valid in the keyspace.
 fn placed(record: JsonRecord, args: &Args, keyspace: &Keyspace) -> Result<JsonRecord, String> {
-    if keyspace.info().spec.is_consistent() {
+    if keyspace.info().spec.kind.has_versions() {
         versioned_value(&record)?;
     } else if args.documents {
         documents::of(&record.view)?;

@@ -8,14 +8,14 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use shoal_client::{
-    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation, Patch, View,
-    Watch, WatchEvent, WatchFrom,
+    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operation,
+    Patch, View, Watch, WatchEvent, WatchFrom,
 };
 use shoal_server::testing::Cluster;
 use shoal_sim::cluster::stage::USUAL;
 
 fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
-    KeyspaceSpec { layout, conflict, ..USUAL }
+    KeyspaceSpec { layout, kind: KeyspaceKind::merging(conflict), ..USUAL }
 }
 
 /// Starts three nodes with the keyspaces `app` (siblings, collections) and `cache` (lww, keys), and connects

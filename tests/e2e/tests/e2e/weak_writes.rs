@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use shoal_client::{Conflict, Key, KeyspaceSpec, Operation, Patch, ReplicationClass};
+use shoal_client::{Conflict, Key, KeyspaceKind, KeyspaceSpec, Operation, Patch, ReplicationClass};
 use shoal_server::testing::Cluster;
 use shoal_sim::cluster::stage::USUAL;
 
@@ -20,7 +20,10 @@ async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batche
     let class = ReplicationClass { n: 3, r: 3, w: 2 };
     let mut cases: Vec<(Key, bool, Operation, Option<Value>)> = Vec::new();
     for (name, conflict) in [("sib", Conflict::Siblings), ("lww", Conflict::Lww), ("del", Conflict::DeleteWins)] {
-        client.create_keyspace(name, KeyspaceSpec { class, conflict, ..USUAL }).await.unwrap();
+        client
+            .create_keyspace(name, KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL })
+            .await
+            .unwrap();
         let keyspace = client.keyspace(name).await.unwrap();
         for (is_sloppy, is_batched) in [(false, false), (false, true), (true, false), (true, true)] {
             for (operation, expected) in changes.clone() {

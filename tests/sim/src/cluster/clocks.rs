@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_client::session::{Intent, Observed, Session};
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceSpec, Operate};
+use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceKind, KeyspaceSpec, Operate};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
@@ -146,7 +146,7 @@ fn put(number: u32) -> Operation {
     Operation::Put { value: Value { expires_at, ..Value::json(number.to_string()) } }
 }
 
-const LWW: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
+const LWW: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
 /// The error of a wrong clock. Half of it is more than the short days of any history.
 const ERROR: Duration = Duration::from_secs(10 * 365 * 86_400);
 const LASTING: u32 = 0;

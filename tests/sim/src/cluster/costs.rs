@@ -11,7 +11,7 @@ use std::time::Duration;
 use shoal_client::session::{Intent, Observed, Session, Verdict};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceRequest, KeyspaceSpec,
 };
 use shoal_protocol::object::{Conflict, Element, Operation, Value};
 
@@ -136,7 +136,7 @@ impl Bench {
 }
 
 const HEAD: [&str; 5] = ["messages", "message bytes", "syncs", "disk bytes", "allocations"];
-const SPEC: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
+const SPEC: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
 const KEYS: u64 = 100;
 const SET_ELEMENTS: u64 = 1_000;
 /// Operations of each kind.

@@ -86,7 +86,7 @@ impl Crowd {
     pub fn look(&mut self) -> Crowding {
         let Got { object, context, .. } = self.read();
         Crowding {
-            view: Object::decode(&object).expect("an object").view(USUAL.conflict, WallTime(0)),
+            view: Object::decode(&object).expect("an object").view(USUAL.conflict(), WallTime(0)),
             exact_count: self.exact_count,
             object_bytes: object.len(),
             context_bytes: context.0.len(),

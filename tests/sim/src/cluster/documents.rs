@@ -17,8 +17,8 @@ use bytes::Bytes;
 use shoal_client::session::{BoundOperation, Observed, Session};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, Page, Scan,
-    ScanScope, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceLayout, KeyspaceRequest, Page,
+    Scan, ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
@@ -47,7 +47,9 @@ impl Scenario {
         self.keyspaces.truncate(2);
         self.keyspaces.push((KeyspaceName::new("hot").expect("a name"), self.keyspaces[1].1));
         for (_, spec) in &mut self.keyspaces {
-            spec.conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
+            let quorum = spec.quorum();
+            let conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
+            spec.kind = KeyspaceKind::Merging { conflict, quorum, ttl_s: None, ttl_max_s: None };
         }
 
         // Disks are lost, and nodes join, when there are documents and indexes.

@@ -265,7 +265,7 @@ impl Sim {
     fn scan_everything(&mut self, objects: &[Object]) {
         for space in 0..self.history.spaces.len() {
             let keys: Vec<usize> = (0..objects.len()).filter(|key| self.history.keys[*key].space == space).collect();
-            let conflict = self.history.spaces[space].spec.conflict;
+            let conflict = self.history.spaces[space].spec.conflict();
             let class = self.history.spaces[space].spec.class;
             let live = |key: &usize| objects[*key].view(conflict, WallTime(0)) != View::Absent;
             let mut expected: Vec<_> = keys.iter().filter(|key| live(key)).copied().collect();

@@ -186,7 +186,7 @@ impl History {
         }
         if written.fallbacks > 0 {
             world.count("acks of fallbacks");
-            if space.spec.quorum == QuorumMode::Strict {
+            if space.spec.quorum() == QuorumMode::Strict {
                 world.find("honest acks", format!("{} fallbacks count in a strict keyspace", written.fallbacks));
             }
         }

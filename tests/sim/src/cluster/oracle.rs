@@ -21,7 +21,7 @@ use super::world::World;
 
 /// Checks the final object of a key, and reports what is wrong.
 pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &Object) {
-    let conflict = history.space_of(key).spec.conflict;
+    let conflict = history.space_of(key).spec.conflict();
     let record = &history.keys[key];
     let mut wrong = Vec::new();
 
@@ -101,7 +101,7 @@ fn joined(standing: &[&Write], conflict: Conflict, object: &Object) -> Option<St
     let deltas = standing.iter().filter_map(|write| write.bound.as_ref()).map(|(_, delta)| delta);
     let expected = deltas.fold(Object::default(), |joined, delta| merge(&joined, delta));
     let same = match conflict {
-        Conflict::Siblings | Conflict::Refuse => expected.encode() == object.encode(),
+        Conflict::Siblings => expected.encode() == object.encode(),
         Conflict::Lww | Conflict::DeleteWins => expected.context() == object.context(),
     };
     (!same).then(|| format!("is {object:?}, the merge of its writes is {expected:?}"))

@@ -250,7 +250,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mu
 /// The year of the Dynamo paper.
 const SEED: u64 = 2007;
 const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
-const SPEC: KeyspaceSpec = KeyspaceSpec { class: CLASS, quorum: QuorumMode::Sloppy, ..USUAL };
+const SPEC: KeyspaceSpec = KeyspaceSpec { class: CLASS, ..USUAL }.with_quorum(QuorumMode::Sloppy);
 /// Number of keys to try. One of them is in a suitable partition.
 const KEYS_MAX: usize = 10_000;
 /// Time in which all consequences of a request have happened.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use shoal_core::gc::GcConfig;
 use shoal_core::repair::{HandoffLimits, RepairConfig};
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Limits};
 
@@ -187,7 +187,9 @@ impl Scenario {
         let faults = faults(dice, nodes);
         let mut keyspaces = keyspaces(dice, nodes);
         if seed.is_multiple_of(3) {
-            keyspaces.iter_mut().for_each(|(_, spec)| spec.quorum = QuorumMode::Sloppy);
+            for (_, spec) in &mut keyspaces {
+                *spec = spec.with_quorum(QuorumMode::Sloppy);
+            }
         }
 
         Self {
@@ -261,7 +263,7 @@ fn keyspaces(dice: &mut Dice, nodes: usize) -> Vec<(KeyspaceName, KeyspaceSpec)>
     };
     let spec = |dice: &mut Dice, layout, conflict| {
         let (n, r, w) = dice.pick(classes);
-        KeyspaceSpec { class: ReplicationClass { n, r, w }, layout, conflict, ..USUAL }
+        KeyspaceSpec { class: ReplicationClass { n, r, w }, layout, kind: KeyspaceKind::merging(conflict), ..USUAL }
     };
     let name = |name: &str| KeyspaceName::new(name).expect("lower-case letters are a name");
     vec![
@@ -356,7 +358,7 @@ impl fmt::Display for Scenario {
 
         for (name, spec) in &self.keyspaces {
             let ReplicationClass { n, r, w } = spec.class;
-            writeln!(f, "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}", spec.layout, spec.conflict)?;
+            writeln!(f, "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}", spec.layout, spec.kind)?;
         }
         writeln!(f, "  {:?}", self.network)?;
         writeln!(f, "  {:?}", self.storage)?;

@@ -9,8 +9,8 @@ use shoal_client::session::{Intent, Session};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest,
-    KeyspaceSpec, Operate, QuorumMode, Status,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceKind, KeyspaceLayout,
+    KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, RoleChange};
 use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
@@ -107,7 +107,10 @@ impl Stage {
     /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for an absent replica.
     pub fn create(&mut self, name: &str, conflict: Conflict) -> KeyspaceId {
         let class = ReplicationClass { n: 3, r: 1, w: 3 };
-        self.create_as(name, KeyspaceSpec { class, conflict, quorum: QuorumMode::Sloppy, ..USUAL })
+        self.create_as(
+            name,
+            KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL }.with_quorum(QuorumMode::Sloppy),
+        )
     }
 
     pub fn create_as(&mut self, name: &str, spec: KeyspaceSpec) -> KeyspaceId {
@@ -369,17 +372,9 @@ impl Stage {
 }
 
 /// The settings of a keyspace with three replicas and majorities.
-pub const USUAL: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+pub const USUAL: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
 /// The same for a consistent keyspace.
-pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Refuse, ..USUAL };
+pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::Consistent, ..USUAL };
 /// The deadline of a request that is sent once.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Limit on the attempts of each step of a visit.

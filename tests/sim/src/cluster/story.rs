@@ -135,7 +135,7 @@ impl Story {
         scenario.scrub_period_s = if self.rots { 20 } else { 3_600 };
         let (n, r, w) = self.class;
         for (_, spec) in &mut scenario.keyspaces {
-            (spec.class, spec.quorum) = (ReplicationClass { n, r, w }, self.quorum);
+            (spec.class, spec.kind) = (ReplicationClass { n, r, w }, spec.with_quorum(self.quorum).kind);
         }
     }
 }

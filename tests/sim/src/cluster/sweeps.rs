@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceLayout, KeyspaceSpec, Operate};
+use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Object, Operation, Value};
 use shoal_protocol::peer::PeerResponse;
@@ -23,7 +23,8 @@ impl Sim {
         self.world.count("expiring writes");
         let name = KeyspaceName::new(format!("expiring-{}", self.history.fresh_value())).expect("a name");
         let conflict = self.world.dice.pick(&[Conflict::Siblings, Conflict::Lww]);
-        let spec = KeyspaceSpec { conflict, layout: KeyspaceLayout::Key, ..self.scenario.keyspaces[0].1 };
+        let (first, kind) = (self.scenario.keyspaces[0].1, KeyspaceKind::merging(conflict));
+        let spec = KeyspaceSpec { kind, layout: KeyspaceLayout::Key, ..first }.with_quorum(first.quorum());
         let Some(info) = self.make(&name, spec) else { return };
 
         let place = place(info.id, 0);

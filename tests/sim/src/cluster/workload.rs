@@ -18,7 +18,7 @@ pub(super) enum Look {
 
 /// Draws an operation that fits the key's kind. `seen` is the client's last reading of the key.
 pub(super) fn draw(dice: &mut Dice, history: &mut History, key: usize, seen: Option<&View>) -> (Operation, Look) {
-    let lww = history.space_of(key).spec.conflict == Conflict::Lww;
+    let lww = history.space_of(key).spec.conflict() == Conflict::Lww;
     match history.keys[key].kind {
         KeyKind::Register => register(dice, history, lww),
         KeyKind::Flag => flag(dice),

@@ -70,7 +70,7 @@ impl Key {
         self.items_of[kind as usize] |= item.unsigned_abs();
         let value = Value::json(item.to_string());
         let operation = match kind {
-            Kind::Register if self.spec.conflict == Conflict::Lww => Operation::Put { value },
+            Kind::Register if self.spec.conflict() == Conflict::Lww => Operation::Put { value },
             Kind::Register => Operation::AddSibling { value },
             Kind::Set => Operation::SetAdd { element: Element::Int(item) },
             Kind::Counter | Kind::Map => Operation::CounterAdd { by: item },
@@ -132,7 +132,7 @@ impl Key {
 
     /// Returns the items that a reader of `object` sees.
     pub(crate) fn items(&self, object: &Object) -> Items {
-        items(&object.view(self.spec.conflict, WallTime(0)))
+        items(&object.view(self.spec.conflict(), WallTime(0)))
     }
 
     /// Checks the result of a read.

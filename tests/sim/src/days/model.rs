@@ -6,7 +6,7 @@
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
-use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
+use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Mint, Object, Operation, Purged, bind_seen, floors_known, merge, own_total};
 use shoal_protocol::time::{Calendar, Day, Hlc, Instant, Now, WallTime};
@@ -36,7 +36,7 @@ pub enum Mutant {
 #[must_use]
 pub fn run(seed: u64, mutant: Option<Mutant>) -> Vec<String> {
     let mut dice = Dice::new(seed);
-    let spec = KeyspaceSpec { conflict: dice.pick(&[Conflict::Siblings, Conflict::Lww]), ..USUAL };
+    let spec = KeyspaceSpec { kind: KeyspaceKind::merging(dice.pick(&[Conflict::Siblings, Conflict::Lww])), ..USUAL };
     let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
     let kind = dice.pick(&Kind::ALL);
     let mut users = Users::new(vec![Key::new(place, spec, kind)]);

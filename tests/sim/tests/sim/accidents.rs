@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::client::KeyspaceSpec;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use shoal_sim::cluster::faults::Act;
@@ -16,7 +16,7 @@ const NOTICED: u64 = 30;
 #[test]
 fn a_node_that_starts_with_a_wrong_clock_while_another_is_down_uses_the_time_of_the_third() {
     let mut stage = Stage::new(3);
-    let keyspace = stage.create_as("app", KeyspaceSpec { conflict: Conflict::Lww, ..USUAL });
+    let keyspace = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
     for act in [Act::Crash(1), Act::Crash(2), Act::SetClock(2, YEAR), Act::Boot(2)] {
         stage.act(act);
     }
@@ -34,7 +34,7 @@ fn a_node_that_starts_with_a_wrong_clock_while_another_is_down_uses_the_time_of_
 fn two_nodes_that_start_with_different_clocks_refuse_dated_writes_until_the_third_runs() {
     let mut stage = Stage::new(3);
     let plain = stage.create_as("plain", USUAL);
-    let dated = [KeyspaceSpec { conflict: Conflict::Lww, ..USUAL }, KeyspaceSpec { ttl_s: Some(3_600), ..USUAL }];
+    let dated = [KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }, USUAL.with_ttl(Some(3_600))];
     let dated = [stage.create_as("lww", dated[0]), stage.create_as("expiring", dated[1])];
     for act in [Act::Crash(0), Act::Crash(1), Act::Crash(2), Act::SetClock(2, YEAR), Act::Boot(0), Act::Boot(2)] {
         stage.act(act);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::client::KeyspaceSpec;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
 use shoal_protocol::time::WallTime;
@@ -17,7 +17,7 @@ const TRUSTED: u64 = 700;
 
 fn cluster() -> (Stage, KeyspaceId) {
     let mut stage = Stage::new(3);
-    let keyspace = stage.create_as("app", KeyspaceSpec { conflict: Conflict::Lww, ..USUAL });
+    let keyspace = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
     (stage, keyspace)
 }
 
@@ -74,7 +74,7 @@ fn a_start_with_clocks_ahead_leaves_no_tombstone_for_years() {
 #[test]
 fn clocks_that_are_far_from_the_trusted_time_give_no_value_a_lifetime() {
     needs(&[Rule::LifetimesNeedTrust], |stage, _| {
-        let sessions = stage.create_as("sessions", KeyspaceSpec { ttl_s: Some(3_600), ..USUAL });
+        let sessions = stage.create_as("sessions", USUAL.with_ttl(Some(3_600)));
         let is_written =
             [(Act::SetClock as fn(_, _) -> _, 365), (Act::SetClockBack, 1), (Act::SetClock, 0)].map(|(set, days)| {
                 ALL.iter().for_each(|node| stage.act(set(*node, DAY * days)));

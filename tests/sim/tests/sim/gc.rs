@@ -28,7 +28,7 @@ const DAYS: GcConfig = GcConfig { day_ms: DAY_S as usize * 1_000, away_days: 3 }
 const SESSION_DAYS: u16 = Actor::BIND_DAYS + Actor::REPEAT_DAYS;
 /// Enough keys for each set of three nodes out of five to hold one.
 const KEYS: Range<u32> = 0..60;
-const SLOPPY: KeyspaceSpec = KeyspaceSpec { quorum: QuorumMode::Sloppy, ..USUAL };
+const SLOPPY: KeyspaceSpec = USUAL.with_quorum(QuorumMode::Sloppy);
 
 /// Returns a cluster that has begun to purge tombstones, and a keyspace.
 fn cluster(nodes_count: usize, spec: KeyspaceSpec) -> (Stage, KeyspaceId) {

@@ -1,7 +1,7 @@
 //! Patches that nodes bind, and the fragments of deleted documents.
 
 use shoal_core::gc::GcConfig;
-use shoal_protocol::client::KeyspaceSpec;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
 use shoal_protocol::document::Document;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::ReplicationClass;
@@ -35,7 +35,7 @@ fn shown(stage: &mut Stage, keyspace: KeyspaceId, conflict: Conflict) -> Option<
 fn every_node_patches_and_replaces_a_document_without_a_context() {
     let mut stage = Stage::new(4);
     for (name, conflict) in [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
-        let keyspace = stage.create_as(name, KeyspaceSpec { conflict, ..USUAL });
+        let keyspace = stage.create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL });
         for writer in 0..4 {
             stage.operate(writer, keyspace, 0, creation()).unwrap();
             stage.pause(1);
@@ -61,7 +61,7 @@ fn a_delete_or_whole_write_is_refused_if_too_few_replicas_are_alive_for_its_read
 #[test]
 fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_writer_has_ended() {
     let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000, away_days: 3 });
-    let docs = stage.create_as("docs", KeyspaceSpec { conflict: Conflict::DeleteWins, ..USUAL });
+    let docs = stage.create_as("docs", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::DeleteWins), ..USUAL });
     stage.purge(0);
     (0..2).for_each(|key| stage.operate(0, docs, key, creation()).unwrap());
     stage.operate(1, docs, 0, Operation::Delete).unwrap();
@@ -81,7 +81,8 @@ fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_w
 fn additions_expire_with_their_number() {
     let mut stage = Stage::new(4);
     for (name, conflict) in [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
-        let keyspace = stage.create_as(name, KeyspaceSpec { conflict, ttl_s: Some(3_600), ..USUAL });
+        let keyspace = stage
+            .create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL }.with_ttl(Some(3_600)));
         stage.operate(0, keyspace, 0, creation()).unwrap();
         stage.pause(1);
         (0..4).for_each(|voter| stage.operate(voter, keyspace, 0, vote(voter)).unwrap());

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
-use shoal_protocol::client::{ClientResponse, DataRequest, Find, KeyspaceLayout, KeyspaceSpec, Scan, ScanScope};
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Scan, ScanScope,
+};
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::index::IndexSpec;
 use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, bind};
@@ -35,7 +37,8 @@ const BY_A: &str = r#"{"order": "a"}"#;
 impl Replicas {
     fn new() -> Self {
         let mut stage = Stage::new(3);
-        let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, conflict: Conflict::Lww, ..USUAL };
+        let spec =
+            KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
         let keyspace = stage.create_as("app", spec);
         stage.create_index("app", IndexSpec { collection: "room".into(), path: "a".parse().unwrap(), across: false });
         ALL.iter().for_each(|node| stage.act(Act::Hush(*node, Talk::Repair)));

@@ -1,7 +1,7 @@
 //! Storage quotas in a cluster in which no node has all partitions.
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{DataRequest, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode};
+use shoal_protocol::client::{DataRequest, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode};
 use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::error::{Quota, RequestError};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
@@ -95,7 +95,8 @@ fn a_full_keyspace_is_repaired_and_moved_and_keeps_its_use() {
 #[test]
 fn expiry_frees_a_quota() {
     let mut stage = Stage::new(3);
-    let cache = stage.create_as("cache", KeyspaceSpec { conflict: Conflict::Lww, ttl_s: Some(20), ..USUAL });
+    let cache = stage
+        .create_as("cache", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(20)));
     set(&mut stage, 0, "cache", Some(1_500));
     (0..2).for_each(|key| stage.operate(0, cache, key, Operation::Put { value: value() }).unwrap());
     assert_eq!(stage.write_through(0, cache, 9), exceeded("cache", 1_500));
@@ -116,7 +117,7 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
 
     // Some of these keys have no primary left that could check them.
     let class = ReplicationClass { n: 1, r: 1, w: 1 };
-    let app = stage.create_as("app", KeyspaceSpec { class, quorum: QuorumMode::Sloppy, ..USUAL });
+    let app = stage.create_as("app", KeyspaceSpec { class, ..USUAL }.with_quorum(QuorumMode::Sloppy));
     set(&mut stage, 0, "app", Some(0));
     stage.act(Act::Lose(2));
     stage.pause(20);
@@ -128,14 +129,15 @@ fn deleted_and_expired_keys_use_no_quota_in_any_kind_of_keyspace() {
     let mut stage = Stage::new(3);
     let mut keyspaces = Vec::new();
     for (name, conflict) in [("app", Conflict::Siblings), ("last", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
-        let keyspace = stage.create_as(name, KeyspaceSpec { conflict, ..USUAL });
+        let keyspace = stage.create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL });
         for (key, operation) in [(0, Operation::Put { value: value() }), (1, Operation::CounterAdd { by: 1 })] {
             stage.operate(0, keyspace, key, operation).unwrap();
             stage.operate(0, keyspace, key, Operation::Delete).unwrap();
         }
         keyspaces.push(keyspace);
     }
-    let cache = stage.create_as("cache", KeyspaceSpec { conflict: Conflict::Lww, ttl_s: Some(2), ..USUAL });
+    let cache = stage
+        .create_as("cache", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(2)));
     stage.operate(0, cache, 0, Operation::Put { value: value() }).unwrap();
     keyspaces.push(cache);
     let core = stage.create_as("core", CONSISTENT);

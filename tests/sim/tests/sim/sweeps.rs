@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::client::KeyspaceSpec;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
@@ -10,7 +10,10 @@ use shoal_sim::cluster::stage::{Stage, USUAL};
 const MINUTE: Option<Duration> = Some(Duration::from_secs(60));
 /// Seconds in which a change is flushed and swept.
 const SWEPT: u64 = 10;
-const EXPIRING: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ttl_max_s: Some(120), ..USUAL };
+const EXPIRING: KeyspaceSpec = KeyspaceSpec {
+    kind: KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_s: None, ttl_max_s: Some(120) },
+    ..USUAL
+};
 /// Seconds after its last write in which a row of `EXPIRING` ends: `ttl_max`, a minute for the clocks, and a slot.
 const ENDED: u64 = 120 + 60 + 15 + SWEPT;
 

@@ -1,12 +1,12 @@
 //! What watches cost, in events, messages and bytes.
 
 use bytes::Bytes;
-use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceSpec, Scan, ScanScope};
+use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceKind, KeyspaceSpec, Scan, ScanScope};
 use shoal_protocol::object::{Conflict, Operation, Value};
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
 
-const LWW: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
+const LWW: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
 /// The messages of one exchange of anti-entropy.
 const NOISE: u64 = 4;
 

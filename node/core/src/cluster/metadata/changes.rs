@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
@@ -289,12 +289,12 @@ impl Changes {
         state: &mut MetadataState,
         rng: &mut ChaCha8Rng,
     ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
-        let spec = KeyspaceSpec { ttl_s: spec.ttl_s.or(spec.ttl_max_s), ..spec };
+        let spec = spec.with_ttl(spec.ttl_s().or(spec.ttl_max_s()));
         check(&name, &spec)?;
         if !state.keyspaces.named(&name).is_empty() {
             return Err(RequestError::KeyspaceExists { name });
         }
-        let id = state.keyspaces.unused_id(&name, spec.conflict, rng)?;
+        let id = state.keyspaces.unused_id(&name, spec.conflict(), rng)?;
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);
         state.keyspaces.records.insert(id, record);
@@ -319,8 +319,13 @@ fn set(
     state: &mut MetadataState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let info = state.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })?;
-    let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum), change.ttl_s.unwrap_or(info.spec.ttl_s));
-    check(&info.name, &KeyspaceSpec { quorum, ttl_s, ..info.spec })?;
+    let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum()), change.ttl_s.unwrap_or(info.spec.ttl_s()));
+    let spec = info.spec.with_quorum(quorum).with_ttl(ttl_s);
+    if (spec.quorum(), spec.ttl_s()) != (quorum, ttl_s) {
+        let reason = "a consistent keyspace has neither `quorum` nor `ttl`; use a lease for a value that must expire";
+        return Err(RequestError::BadRequest { reason: reason.into() });
+    }
+    check(&info.name, &spec)?;
     if change == KeyspaceChange::default() {
         return Ok((info, None));
     }
@@ -351,15 +356,13 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
         "`n` must be 1 to 15"
     } else if class.r > class.n || class.w > class.n {
         "`r` and `w` must not exceed `n` (0 means a majority)"
-    } else if spec.is_consistent() && (class.r, class.w, spec.quorum) != (0, 0, QuorumMode::Strict) {
-        "a consistent keyspace always needs a majority of its replicas, so `r`, `w` and `quorum` cannot be set"
-    } else if spec.is_consistent() && spec.ttl_s.or(spec.ttl_max_s).is_some() {
-        "values in a consistent keyspace cannot expire; use a lease"
-    } else if spec.ttl_s == Some(0) {
+    } else if spec.kind.has_votes() && (class.r, class.w) != (0, 0) {
+        "a consistent keyspace always needs a majority of its replicas, so `r` and `w` cannot be set"
+    } else if spec.ttl_s() == Some(0) {
         "`ttl` must be at least 1"
-    } else if spec.ttl_max_s.is_some() && spec.conflict != Conflict::Lww {
+    } else if spec.ttl_max_s().is_some() && spec.conflict() != Conflict::Lww {
         "a keyspace with `ttl_max` needs the conflict mode `lww`"
-    } else if spec.ttl_max_s.is_some_and(|max| spec.ttl_s.is_none_or(|ttl| ttl > max)) {
+    } else if spec.ttl_max_s().is_some_and(|max| spec.ttl_s().is_none_or(|ttl| ttl > max)) {
         "`ttl` must be 1 to `ttl_max`"
     } else {
         return Ok(());

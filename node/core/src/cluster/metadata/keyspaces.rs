@@ -50,15 +50,15 @@ impl KeyspaceRecord {
             creator,
             created,
             is_established: false,
-            quorum: LWWReg { val: spec.quorum, marker: created },
-            ttl_s: LWWReg { val: spec.ttl_s, marker: created },
+            quorum: LWWReg { val: spec.quorum(), marker: created },
+            ttl_s: LWWReg { val: spec.ttl_s(), marker: created },
             indexes: IndexTable::default(),
             quotas: QuotaTable::default(),
         }
     }
 
     pub(super) fn info(&self, id: KeyspaceId) -> KeyspaceInfo {
-        let spec = KeyspaceSpec { quorum: self.quorum.val, ttl_s: self.ttl_s.val, ..self.created_as };
+        let spec = self.created_as.with_quorum(self.quorum.val).with_ttl(self.ttl_s.val);
         KeyspaceInfo { id, name: self.name.clone(), spec }
     }
 

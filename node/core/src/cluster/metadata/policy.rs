@@ -22,7 +22,7 @@ impl MetadataState {
         let policy = Policy::from_json(json).map_err(|error| RequestError::BadRequest { reason: error.to_string() })?;
         let access = KeyspaceName::new(ACCESS_KEYSPACE).ok().and_then(|name| self.keyspace_by_name(&name));
         let can_hold_groups =
-            access.is_some_and(|info| info.spec.is_consistent() && info.spec.layout == KeyspaceLayout::Key);
+            access.is_some_and(|info| info.spec.kind.has_versions() && info.spec.layout == KeyspaceLayout::Key);
         if !policy.file().group.is_empty() && !can_hold_groups {
             let reason = format!("groups need `{ACCESS_KEYSPACE}` to be a consistent keyspace with layout `key`");
             return Err(RequestError::BadRequest { reason });

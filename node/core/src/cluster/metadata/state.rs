@@ -247,8 +247,7 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
     use rand_core::{Rng, SeedableRng};
     use shoal_protocol::access::{Grant, Proof, Right};
-    use shoal_protocol::client::{KeyspaceChange, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-    use shoal_protocol::id::ReplicationClass;
+    use shoal_protocol::client::{KeyspaceChange, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
     use shoal_protocol::layout::NodeRole;
     use shoal_protocol::object::Conflict;
     use shoal_protocol::time::Hlc;
@@ -336,15 +335,7 @@ mod tests {
     }
 
     fn spec() -> KeyspaceSpec {
-        KeyspaceSpec {
-            class: ReplicationClass { n: 3, r: 0, w: 0 },
-            layout: KeyspaceLayout::Collection,
-            conflict: Conflict::Siblings,
-            quorum: QuorumMode::Strict,
-            ttl_s: None,
-            ttl_max_s: None,
-            no_dictionary: false,
-        }
+        KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings))
     }
 
     fn joined(a: &MetadataState, b: &MetadataState) -> MetadataState {

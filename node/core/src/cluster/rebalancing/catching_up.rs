@@ -48,7 +48,7 @@ impl Rebalancing {
         is_repair: bool,
     ) -> Result<(), Refusal> {
         let is_consistent =
-            || view.metadata.keyspace_by_id(request.keyspace()).is_some_and(|info| info.spec.is_consistent());
+            || view.metadata.keyspace_by_id(request.keyspace()).is_some_and(|info| info.spec.kind.has_votes());
         if !is_repair && view.replaced.contains_key(&view.me) && is_consistent() && !Rule::VotesNeedMemory.is_broken() {
             return Err(Refusal::NotSynced);
         }

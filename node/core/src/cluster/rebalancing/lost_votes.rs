@@ -40,7 +40,7 @@ impl RebalancingView<'_> {
             !is_accepted && !self.is_intact(**node) && !state.is_given_up(**node)
         };
         let specs = self.metadata.keyspaces().values().map(|info| info.spec);
-        let classes: BTreeSet<_> = specs.filter(|spec| spec.is_consistent()).map(|spec| spec.class).collect();
+        let classes: BTreeSet<_> = specs.filter(|spec| spec.kind.has_votes()).map(|spec| spec.class).collect();
         for partition in
             classes.into_iter().flat_map(|class| (0..PARTITIONS_COUNT).map(move |index| Partition { class, index }))
         {

@@ -109,7 +109,7 @@ impl Examiner<'_, '_> {
         // A state that no majority has accepted can hide one that matches.
         let is_accepted =
             || is_same && Object::context_in(&object).is_ok_and(|context| Standing::of(&context).is_vote());
-        if self.selection.is_consistent() && (matches!(verdict, Verdict::Match(..)) || !is_accepted()) {
+        if self.selection.has_votes() && (matches!(verdict, Verdict::Match(..)) || !is_accepted()) {
             return Verdict::Read(self.selection.pinned.is_some().then_some(object));
         }
         verdict
@@ -118,7 +118,7 @@ impl Examiner<'_, '_> {
     /// Examines a row as a read has shown it.
     pub(super) fn read(&mut self, named_at: &Position, got: Got) -> Verdict {
         // In a consistent keyspace, the proposer has decided what has expired.
-        let wall = if self.selection.is_consistent() { WallTime(0) } else { self.cx.around.now.wall };
+        let wall = if self.selection.has_votes() { WallTime(0) } else { self.cx.around.now.wall };
         self.object(named_at, &got.object, wall)
     }
 
@@ -134,7 +134,7 @@ impl Examiner<'_, '_> {
     }
 
     fn is_deleted(&self, content: &Content) -> bool {
-        let (conflict, wall) = (self.selection.info.spec.conflict, self.cx.around.now.wall);
+        let (conflict, wall) = (self.selection.info.spec.conflict(), self.cx.around.now.wall);
         match content {
             Content::Object(object) => Object::is_absent_in(object, conflict, wall).unwrap_or(true),
             Content::Summary(summary) => !summary.may_be_live,
@@ -146,7 +146,7 @@ impl Examiner<'_, '_> {
         let selection = self.selection;
         if copies.contents().all(|content| self.is_deleted(content)) {
             Verdict::Deleted
-        } else if selection.scan.values || selection.reads_fields() || selection.is_consistent() {
+        } else if selection.scan.values || selection.reads_fields() || selection.has_votes() {
             Verdict::Read(None)
         } else {
             Verdict::Match(copies.position.clone(), Bytes::new())
@@ -156,7 +156,7 @@ impl Examiner<'_, '_> {
     /// Checks all conditions, and finds the row's own position. A row that cannot be decoded counts as missing.
     fn object(&mut self, named_at: &Position, object: &Bytes, wall: WallTime) -> Verdict {
         let Selection { info, scan, query, after, .. } = self.selection;
-        if Object::is_absent_in(object, info.spec.conflict, wall).unwrap_or(true) {
+        if Object::is_absent_in(object, info.spec.conflict(), wall).unwrap_or(true) {
             return Verdict::Deleted;
         }
 
@@ -164,7 +164,7 @@ impl Examiner<'_, '_> {
         if self.selection.reads_fields() {
             let decoded = Object::decode_shared(object).unwrap_or_default();
             self.work.weight += decoded.weight() + object.len() * query.passes_count();
-            let Some(term) = query.position(&decoded, info.spec.conflict, wall) else { return Verdict::Filtered };
+            let Some(term) = query.position(&decoded, info.spec.conflict(), wall) else { return Verdict::Filtered };
             if self.by_key {
                 position.entry.term = Bytes::new();
             } else if !Rule::OwnPositionOnly.is_broken() || position.entry.term.is_empty() {
@@ -188,7 +188,7 @@ impl Examiner<'_, '_> {
             self.work.weight += object.weight();
             self.work.merged_weight += object.weight();
         }
-        if self.selection.info.spec.conflict.is_lww() {
+        if self.selection.info.spec.conflict().is_lww() {
             merged.prune_lww();
         }
 

@@ -201,7 +201,7 @@ fn scan_request(selection: &Selection, list: List, after: Option<IndexEntry>, po
         // A response has at least one row, and there is no memory for a large one from each list.
         (partitions_count > 1 || named.is_some()).then_some(portion.bytes_max / 2 * 3)
     };
-    let conflict = selection.info.spec.conflict;
+    let (conflict, has_votes) = (selection.info.spec.conflict(), selection.has_votes());
 
     // Over several collections a range of keys is a filter, with which a replica could pass over any number of rows for
     // one response. So the coordinator applies that filter.
@@ -220,7 +220,7 @@ fn scan_request(selection: &Selection, list: List, after: Option<IndexEntry>, po
         bytes_max: portion.bytes_max,
         from,
         to,
-        summarize: above_bytes.map(|above_bytes| Summarize { above_bytes, conflict, wall: portion.wall }),
+        summarize: above_bytes.map(|above_bytes| Summarize { above_bytes, conflict, has_votes, wall: portion.wall }),
     }
 }
 

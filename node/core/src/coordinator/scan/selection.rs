@@ -72,7 +72,7 @@ impl Selection {
             });
         }
         scan.from.iter().chain(&scan.to).chain([&scan.prefix]).try_for_each(|key| validate::names(&[], key))?;
-        if info.spec.is_consistent() {
+        if info.spec.kind.has_votes() {
             validate::no_replies(scan.r)?;
             scan.limit = scan.limit.min(CONFIRMED_ROWS_MAX as u32);
         }
@@ -173,8 +173,8 @@ impl Selection {
         !self.query.conditions.is_empty() || self.query.order.is_some()
     }
 
-    pub(super) const fn is_consistent(&self) -> bool {
-        self.info.spec.is_consistent()
+    pub(super) const fn has_votes(&self) -> bool {
+        self.info.spec.kind.has_votes()
     }
 
     /// Returns the error for a query that has too many rows to sort.

@@ -8,7 +8,7 @@ use super::*;
 impl Scene {
     /// Lets the coordinator confirm a full page.
     fn confirm_page(&mut self) {
-        self.keyspaces.values_mut().for_each(|info| info.spec.conflict = Conflict::Refuse);
+        self.keyspaces.values_mut().for_each(|info| info.spec.kind = KeyspaceKind::Consistent);
         let row = |key: usize| Row {
             collection: "c".into(),
             key: key.to_string().into(),

@@ -10,7 +10,7 @@ fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
     let mut scene = Scene::new();
     scene.rings = Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap();
     scene.alive = (1..=count).map(NodeId).collect();
-    scene.keyspaces.values_mut().for_each(|info| info.spec.quorum = quorum);
+    scene.keyspaces.values_mut().for_each(|info| info.spec = info.spec.with_quorum(quorum));
     scene
 }
 

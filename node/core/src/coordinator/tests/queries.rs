@@ -372,7 +372,7 @@ fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
     };
     for (json, count) in [(r#"{"where":{"a":1}}"#, 1), (r#"{"where":{"a":2}}"#, 0)] {
         let mut scene = Scene::new();
-        scene.keyspaces.values_mut().for_each(|info| info.spec.conflict = Conflict::Refuse);
+        scene.keyspaces.values_mut().for_each(|info| info.spec.kind = KeyspaceKind::Consistent);
         scene.start(DataRequest::Find(Box::new(find(json))));
         for (node, held) in [(1, state(1, 1)), (2, state(2, 2))] {
             scene.respond(

@@ -19,6 +19,7 @@ pub(super) struct Watched {
     pub(super) place: Place,
     pub(super) partition: Partition,
     pub(super) conflict: Conflict,
+    pub(super) has_votes: bool,
     /// Ties a cursor to the place. The hashes of a keyspace's partitions differ in one byte only, so that their cursors can be
     /// compressed together.
     pub(super) hash: u64,
@@ -46,7 +47,8 @@ impl Watched {
 
         // A watch waits for long, and must not keep the whole buffer in which its request has arrived.
         let [collection, key] = [&place.collection, &place.key].map(|name| Bytes::copy_from_slice(name));
-        Ok(Self { place: Place { collection, key, ..place }, partition, conflict: info.spec.conflict, hash })
+        let (conflict, has_votes) = (info.spec.conflict(), info.spec.kind.has_votes());
+        Ok(Self { place: Place { collection, key, ..place }, partition, conflict, has_votes, hash })
     }
 
     /// Returns the index of the partition, if all of it is watched.

@@ -47,7 +47,7 @@ impl Write {
             removal.check_removal(&proven, around.calendar.horizon).map_err(|_| RequestError::ForgedContext)?;
         }
         // In an expiring keyspace, a row has one value and no removals.
-        let offline = offline.filter(|_| info.spec.ttl_max_s.is_none());
+        let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
         let operate = Operate { place, operation, context: None, w: None, quorum: None };
         Ok(Self { returns_delta: true, ..Self::unbound(around, info, operate, observed, offline)? })
@@ -68,7 +68,7 @@ impl Write {
         })?;
         let expires_at = operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
         // A put is dated now, so it replaces all values, seen or not.
-        let observed = observed.filter(|_| !info.spec.conflict.is_lww() || !operate.operation.is_blind_put());
+        let observed = observed.filter(|_| !info.spec.conflict().is_lww() || !operate.operation.is_blind_put());
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
             is_blind: observed.is_none(),
@@ -150,7 +150,7 @@ impl Write {
     }
 
     fn conflict(&self, around: ClusterView<'_>) -> Conflict {
-        validate::keyspace(around, self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict)
+        validate::keyspace(around, self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
     }
 
     /// Returns the date of an older value in a read that would hide this bound write.

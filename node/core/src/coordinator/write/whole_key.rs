@@ -27,7 +27,7 @@ impl Write {
     /// Lets this removal end with `refusal` if it would leave a part of its key.
     pub(crate) fn demand_whole_key(&mut self, around: ClusterView<'_>, session: Actor, refusal: RequestError) {
         // A key of an expiring keyspace has one value, and forgets its events.
-        if validate::keyspace(around, self.place.keyspace).is_ok_and(|info| info.spec.ttl_max_s.is_some()) {
+        if validate::keyspace(around, self.place.keyspace).is_ok_and(|info| info.spec.ttl_max_s().is_some()) {
             return;
         }
         let reach = match &self.payload {
@@ -59,7 +59,7 @@ impl Write {
         read: &Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
         let Some(check) = self.whole_key.take() else { return Ok(()) };
-        let (conflict, wall) = (validate::keyspace(around, self.place.keyspace)?.spec.conflict, around.now.wall);
+        let (conflict, wall) = (validate::keyspace(around, self.place.keyspace)?.spec.conflict(), around.now.wall);
         let object = match read {
             Ok(ClientResponse::Got(got)) => &got.object,
             // Events that no replica has any more must not block the delete.

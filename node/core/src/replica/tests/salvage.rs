@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::Context;
-use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::object::{Conflict, Totals, merge};
 use shoal_protocol::time::Day;
 use shoal_storage::WalEffect;
@@ -13,8 +13,10 @@ use super::*;
 
 /// Returns a replica that is behind the horizon of day 5, and has made all its changes without a majority.
 fn behind(conflict: Conflict) -> Bench {
-    let (class, layout, quorum) = (PARTITION.class, KeyspaceLayout::Key, QuorumMode::Strict);
-    let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false };
+    let spec = KeyspaceSpec {
+        class: PARTITION.class,
+        ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(conflict))
+    };
     let info = KeyspaceInfo { id: KeyspaceId(1), name: KeyspaceName::new("app").unwrap(), spec };
     let mut bench = Bench::new();
     bench.replica.set_calendar(Calendar { today: Day(6), horizon: Day(5), trusted: Some(Day(6)) });

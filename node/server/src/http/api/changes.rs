@@ -22,11 +22,10 @@ use shoal_client::watching::watcher::{PartRequest, WatchSender, Watcher};
 use shoal_client::{WatchEvent, WatchFrom};
 use shoal_core::admission::{Reservation, WatchDemand};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo};
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceSpec};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PARTITIONS_COUNT;
-use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -40,7 +39,7 @@ use crate::limits::time_shares::step;
 /// The events for one client.
 struct ChangeStream {
     caller: Arc<HttpCaller>,
-    conflict: Conflict,
+    spec: KeyspaceSpec,
     watcher: Watcher<LocalSender>,
     /// The least time between two ids.
     position_every: Duration,
@@ -91,7 +90,7 @@ pub(super) async fn watch(
     let stream = ChangeStream {
         _counted: is_whole.then(|| Arc::clone(streams)),
         caller,
-        conflict: info.spec.conflict,
+        spec: info.spec,
         watcher,
         position_every: if is_whole { POSITION_EVERY } else { Duration::ZERO },
         position_sent_at: None,
@@ -166,12 +165,12 @@ impl ChangeStream {
         let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 };
         let mut text = String::new();
         for events in pieces(events, bytes_of) {
-            let (bytes, conflict, now) = (events.iter().map(bytes_of).sum(), self.conflict, self.caller.now());
+            let (bytes, spec, now) = (events.iter().map(bytes_of).sum(), self.spec, self.caller.now());
             let texts = Arc::clone(&self.caller.site.event_texts);
             let piece = if let Some(piece) = texts.find(now, &events) {
                 piece
             } else {
-                let write = move |event: &WatchEvent| text_of(conflict, now, event);
+                let write = move |event: &WatchEvent| text_of(spec, now, event);
                 self.caller.beside(bytes, move || texts.find_or_write(now, &events, write)).await??
             };
             self.caller.held.count_text(text.len() + piece.len())?;
@@ -182,11 +181,11 @@ impl ChangeStream {
     }
 }
 
-fn text_of(conflict: Conflict, now: WallTime, event: &WatchEvent) -> Result<String, Problem> {
+fn text_of(spec: KeyspaceSpec, now: WallTime, event: &WatchEvent) -> Result<String, Problem> {
     let (name, data) = match event {
         WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
-        WatchEvent::Changed(row) => match record_of(conflict, Representation::Record, now, row)? {
+        WatchEvent::Changed(row) => match record_of(spec, Representation::Record, now, row)? {
             Some(record) if !row.object.is_empty() => ("changed", record),
             Some(_) | None => ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?),
         },

@@ -319,6 +319,6 @@ pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
 /// Header that lets a write be repeated.
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("shoal-idempotency-key");
 pub(super) const NOT_CONSISTENT: &str = "conditions, fences, idempotency keys, add, next and locks need a consistent \
-    keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
+    keyspace, created with `--consistent` or `\"consistent\": true`";
 /// New stamps that the node tries for a write without an idempotency key. One is enough unless the key is very busy.
 const STAMPS_MAX: u32 = 8;

@@ -4,6 +4,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::KeyspaceKind;
 use shoal_protocol::object::{Conflict, Operation};
 
 use super::Problem;
@@ -35,13 +36,12 @@ impl SeenContext {
 impl SeenContext {
     /// Checks that a write of a whole value says what the client has seen, if the keyspace keeps siblings.
     /// Otherwise the node could not know which siblings the new value replaces.
-    pub(super) fn is_said(&self, conflict: Conflict) -> Result<(), Problem> {
-        match (self, conflict) {
-            (Self::Unsaid, Conflict::Siblings) => Err(Problem::context_required()),
-            (
-                Self::Unsaid | Self::Nothing | Self::This(_),
-                Conflict::Lww | Conflict::DeleteWins | Conflict::Siblings | Conflict::Refuse,
-            ) => Ok(()),
+    pub(super) fn is_said(&self, kind: KeyspaceKind) -> Result<(), Problem> {
+        match kind {
+            KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } if matches!(self, Self::Unsaid) => {
+                Err(Problem::context_required())
+            }
+            KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => Ok(()),
         }
     }
 

@@ -46,8 +46,9 @@ pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result
 }
 
 pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
-    let settings: KeyspaceSettings = settings(&body, r#"a keyspace, such as {"conflict": "siblings"}"#)?;
-    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.into() });
+    let settings: KeyspaceSettings =
+        settings(&body, r#"a keyspace, such as {"conflict": "siblings"} or {"consistent": true}"#)?;
+    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.0 });
     let info = one(&caller, request).await?;
     Ok((CREATED, Json(KeyspaceDocument::from(&info))).into_response())
 }

@@ -8,9 +8,9 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use shoal_protocol::address::{KeyspaceName, decode_part};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, Page, Row, Scan, ScanScope,
+    ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row, Scan, ScanScope,
 };
-use shoal_protocol::object::{Conflict, Object, View};
+use shoal_protocol::object::{Object, View};
 use shoal_protocol::time::WallTime;
 
 use super::accept::prefers_events;
@@ -53,7 +53,7 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
     };
     let page = page(&caller, &info, r, timeout_ms, DataRequest::Scan(scan)).await?;
     let rest = continuation(&page);
-    respond(&caller, info.spec.conflict, r#as, page.rows, &rest).await
+    respond(&caller, info.spec, r#as, page.rows, &rest).await
 }
 
 /// Returns the keyspace that a path names, and its collection if it names one.
@@ -93,7 +93,7 @@ pub(super) fn continuation(page: &Page) -> String {
 /// Responds with the member `rows`, and the members in `rest`.
 pub(super) async fn respond(
     caller: &HttpCaller,
-    conflict: Conflict,
+    spec: KeyspaceSpec,
     representation: Representation,
     rows: Vec<Row>,
     rest: &str,
@@ -103,7 +103,7 @@ pub(super) async fn respond(
     for rows in pieces(rows, row_bytes) {
         let bytes = rows.iter().map(row_bytes).sum();
         let now = caller.now();
-        let write = move || records_of(conflict, representation, now, &rows);
+        let write = move || records_of(spec, representation, now, &rows);
         let records = caller.beside(bytes, write).await??;
         caller.held.count_text(text.len() + records.iter().map(String::len).sum::<usize>())?;
         // Copying a large record takes more than a client's quantum.
@@ -118,14 +118,14 @@ pub(super) async fn respond(
 
 /// Writes rows as JSON. Leaves out those whose values have expired since the coordinator has examined them.
 fn records_of(
-    conflict: Conflict,
+    spec: KeyspaceSpec,
     representation: Representation,
     now: WallTime,
     rows: &[Row],
 ) -> Result<Vec<String>, Problem> {
     let mut records = Vec::with_capacity(rows.len());
     for row in rows {
-        records.extend(record_of(conflict, representation, now, row)?);
+        records.extend(record_of(spec, representation, now, row)?);
     }
     Ok(records)
 }
@@ -156,26 +156,26 @@ pub(super) fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Ve
 
 /// Returns the JSON of a row; `None` if its object shows nothing. A row that came without its object has only its key.
 pub(super) fn record_of(
-    conflict: Conflict,
+    spec: KeyspaceSpec,
     representation: Representation,
     now: WallTime,
     row: &Row,
 ) -> Result<Option<String>, Problem> {
     let object = (!row.object.is_empty()).then(|| Object::decode_shared(&row.object));
     let object = object.transpose().map_err(Problem::damaged)?;
-    let view = object.as_ref().map_or(View::Absent, |object| object.view(conflict, now));
+    let view = object.as_ref().map_or(View::Absent, |object| object.view(spec.conflict(), now));
     if view == View::Absent && object.is_some() {
         return Ok(None);
     }
 
-    let versioning = object.as_ref().filter(|_| conflict == Conflict::Refuse).map(Versioning::of).unwrap_or_default();
+    let versioning = object.as_ref().filter(|_| spec.kind.has_versions()).map(Versioning::of).unwrap_or_default();
     let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
     let text = match representation {
         Representation::Record => {
             serde_json::to_string(&Whole::new(collection, key, &view, context).versioned(versioning))
         }
         Representation::Document => {
-            let lifetime = object.and_then(|object| object.document_lifetime(conflict, now));
+            let lifetime = object.and_then(|object| object.document_lifetime(spec.conflict(), now));
             let document = DocumentRow::new(collection, key, &view, context).expiring(&view, lifetime);
             serde_json::to_string(&document.versioned(versioning))
         }
@@ -190,6 +190,9 @@ const PIECE_BYTES: usize = 32 << 10;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
+    use shoal_protocol::object::Conflict;
+
     use super::*;
 
     #[test]
@@ -197,7 +200,8 @@ mod tests {
         let row =
             |key: &'static str, object: Bytes| Row { collection: Bytes::new(), key: key.into(), object, context: None };
         let rows = [row("gone", Object::default().encode()), row("listed", Bytes::new())];
-        let records = records_of(Conflict::Lww, Representation::Document, WallTime(0), &rows);
+        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
+        let records = records_of(spec, Representation::Document, WallTime(0), &rows);
         assert!(records.is_ok_and(|records| records.len() == 1 && records[0].contains("listed")));
     }
 

@@ -45,7 +45,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     if count {
         return Ok(([(CONTENT_TYPE, JSON)], format!(r#"{{"count":{},{rest}}}"#, page.count)).into_response());
     }
-    listing::respond(&caller, info.spec.conflict, Representation::Document, page.rows, &rest).await
+    listing::respond(&caller, info.spec, Representation::Document, page.rows, &rest).await
 }
 
 /// Reads the body. An empty one asks for all rows.

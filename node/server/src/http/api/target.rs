@@ -101,7 +101,7 @@ impl AddressedObject {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
         let object_bytes = object.len();
         let place = self.place.clone();
-        let conflict = self.info.spec.conflict;
+        let conflict = self.info.spec.conflict();
         let (shown, now, representation) = (Some(context::text(&context)), caller.now(), reading.r#as);
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
@@ -143,9 +143,9 @@ impl AddressedObject {
             }
         }
 
-        if !self.info.spec.is_consistent() {
+        if !self.info.spec.kind.has_versions() {
             let (operation, _memory) = change.merging(caller, terms).await?;
-            let mut operation = seen.settle(operation, self.info.spec.conflict)?;
+            let mut operation = seen.settle(operation, self.info.spec.conflict())?;
             if let Some(expiry) = writing.expiry(caller.now())? {
                 Box::pin(self.check_expiry(caller, writing, &operation, expiry)).await?;
                 operation.expire_by_default(Some(expiry));
@@ -175,7 +175,7 @@ impl AddressedObject {
         operation: &Operation,
         expiry: WallTime,
     ) -> Result<(), Problem> {
-        let (conflict, now) = (self.info.spec.conflict, caller.now());
+        let (conflict, now) = (self.info.spec.conflict(), caller.now());
         if operation.value().is_none() {
             return Err(Problem::request("expires_in, expires_at: only the value of a register can expire"));
         } else if !operation.needs_document(conflict) {
@@ -214,7 +214,7 @@ impl AddressedObject {
         change: RequestedWrite,
         numbered: WriteNumber,
     ) -> Result<client::Written, Problem> {
-        if self.info.spec.ttl_max_s.is_some() {
+        if self.info.spec.ttl_max_s().is_some() {
             return Err(Problem::request("an expiring keyspace purges its keys, so it takes no numbered writes"));
         }
         let (place, w) = (self.place.clone(), writing.w);
@@ -291,7 +291,7 @@ impl AddressedObject {
         let (object, now, limits) = (got.object.clone(), caller.now(), caller.site.web.limits);
         let mut operation = change.operation.clone();
         self.info.spec.prepare(&mut operation, now)?;
-        let (seen, conflict) = (change.seen.clone(), self.info.spec.conflict);
+        let (seen, conflict) = (change.seen.clone(), self.info.spec.conflict());
         let bind = move || {
             let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
             // A crowded key does not know the earlier numbers of such a session, so this check comes first.

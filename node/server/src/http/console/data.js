@@ -7,7 +7,7 @@ import { showIndexes } from './indexes.js';
 import { keyPage } from './key.js';
 import { paged } from './paging.js';
 
-const CONFLICTS = { siblings: 'kept as siblings', lww: 'the last one wins', delete_wins: 'a delete wins, or else the last one', refuse: 'refused (consistent)' };
+const CONFLICTS = { siblings: 'kept as siblings', lww: 'the last one wins', delete_wins: 'a delete wins, or else the last one' };
 
 export async function dataPage(page, parts, parameters) {
   const steps = [['Data', []], ...parts.map((part, at) => [short(readable(part), 80), parts.slice(0, at + 1)])];
@@ -37,10 +37,10 @@ async function keyspaces(page) {
     page.append(card(null, 'There is no keyspace yet. Create one with ', make('code', {}, 'shoal keyspace create app --conflict siblings'), '.'));
     return;
   }
-  const cells = ({ name, n, conflict }) => {
+  const cells = ({ name, n, conflict, consistent }) => {
     const counts = held?.keyspaces.find(({ keyspace }) => keyspace === name);
     const sizes = counts ? [number(counts.live), bytes(counts.bytes)] : [faint(held ? 'none counted yet' : '–'), faint('–')];
-    return [link(dataHref([encoded(name)]), name), ...sizes, n, CONFLICTS[conflict] ?? conflict];
+    return [link(dataHref([encoded(name)]), name), ...sizes, n, consistent ? 'serialized (consistent)' : CONFLICTS[conflict]];
   };
   const heads = ['Keyspace', 'Keys on this node', 'Size on this node', 'Replicas', 'Concurrent writes'];
   page.append(card(null, table(heads, all.map(cells), { id: 'keyspaces' }), remark('These row counts lag behind the latest writes. Open a keyspace to see what it holds now.')));

@@ -15,7 +15,7 @@ const REPLACING = ['put', 'document', 'delete', 'set_remove', 'flag'];
 export async function keyPage(page, keyspace, parts) {
   const place = address(parts);
   const [notice, value, origin] = [make('div', { id: 'notice', role: 'status', tabindex: -1 }), make('div', { id: 'value' }), make('div', { id: 'origin' })];
-  const isConsistent = keyspace.conflict === 'refuse';
+  const isConsistent = keyspace.consistent === true;
 
   async function show() {
     const found = (record) => ({ record, context: member(record, 'context') });

@@ -1,7 +1,7 @@
 //! A keyspace and its settings as JSON. A quorum is a number or `majority`.
 
 use serde::{Deserialize, Serialize};
-use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 
@@ -15,8 +15,12 @@ pub struct KeyspaceDocument {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "SettingsMembers", into = "SettingsMembers")]
+pub struct KeyspaceSettings(pub KeyspaceSpec);
+
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct KeyspaceSettings {
+struct SettingsMembers {
     #[serde(default = "three")]
     n: u8,
     #[serde(default)]
@@ -24,11 +28,13 @@ pub struct KeyspaceSettings {
     #[serde(default)]
     w: Size,
     #[serde(default)]
-    layout: Layout,
-    /// Has no default.
-    conflict: Conflicts,
+    layout: KeyspaceLayout,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflict: Option<Conflict>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    consistent: bool,
     #[serde(default)]
-    quorum: Mode,
+    quorum: QuorumMode,
     /// In seconds.
     #[serde(default)]
     ttl: Option<u32>,
@@ -75,91 +81,66 @@ mod majority {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Layout {
-    #[default]
-    Collection,
-    Key,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Conflicts {
-    Siblings,
-    Lww,
-    DeleteWins,
-    Refuse,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Mode {
-    #[default]
-    Strict,
-    Sloppy,
-}
-
 impl From<&KeyspaceInfo> for KeyspaceDocument {
     fn from(info: &KeyspaceInfo) -> Self {
-        Self { name: info.name.to_string(), id: info.id.to_string(), settings: info.spec.into() }
+        Self { name: info.name.to_string(), id: info.id.to_string(), settings: KeyspaceSettings(info.spec) }
     }
 }
 
-impl From<KeyspaceSpec> for KeyspaceSettings {
-    fn from(spec: KeyspaceSpec) -> Self {
+impl From<KeyspaceSettings> for SettingsMembers {
+    fn from(KeyspaceSettings(spec): KeyspaceSettings) -> Self {
         let size = |size| if size == 0 { Size::Majority } else { Size::Count(size) };
+        let (conflict, consistent) = match spec.kind {
+            KeyspaceKind::Merging { conflict, .. } => (Some(conflict), false),
+            KeyspaceKind::Consistent => (None, true),
+        };
         Self {
             n: spec.class.n,
             r: size(spec.class.r),
             w: size(spec.class.w),
-            layout: match spec.layout {
-                KeyspaceLayout::Collection => Layout::Collection,
-                KeyspaceLayout::Key => Layout::Key,
-            },
-            conflict: match spec.conflict {
-                Conflict::Siblings => Conflicts::Siblings,
-                Conflict::Lww => Conflicts::Lww,
-                Conflict::DeleteWins => Conflicts::DeleteWins,
-                Conflict::Refuse => Conflicts::Refuse,
-            },
-            quorum: match spec.quorum {
-                QuorumMode::Strict => Mode::Strict,
-                QuorumMode::Sloppy => Mode::Sloppy,
-            },
-            ttl: spec.ttl_s,
-            ttl_max: spec.ttl_max_s,
+            layout: spec.layout,
+            conflict,
+            consistent,
+            quorum: spec.quorum(),
+            ttl: spec.ttl_s(),
+            ttl_max: spec.ttl_max_s(),
             no_dictionary: spec.no_dictionary,
         }
     }
 }
 
-impl From<KeyspaceSettings> for KeyspaceSpec {
-    fn from(settings: KeyspaceSettings) -> Self {
+impl TryFrom<SettingsMembers> for KeyspaceSettings {
+    type Error = &'static str;
+
+    fn try_from(settings: SettingsMembers) -> Result<Self, Self::Error> {
         let size = |size| match size {
             Size::Count(count) => count,
             Size::Majority => 0,
         };
+        let SettingsMembers { layout, quorum, ttl: ttl_s, ttl_max: ttl_max_s, no_dictionary, .. } = settings;
+        let kind = match (settings.consistent, settings.conflict) {
+            (false, Some(conflict)) => KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s },
+            (false, None) => return Err("set either `conflict` or `consistent`"),
+            (true, None) if (quorum, ttl_s, ttl_max_s) == (QuorumMode::Strict, None, None) => KeyspaceKind::Consistent,
+            (true, _) => return Err("`consistent` cannot be used with `conflict`, `quorum`, `ttl` or `ttl_max`"),
+        };
 
-        Self {
-            class: ReplicationClass { n: settings.n, r: size(settings.r), w: size(settings.w) },
-            layout: match settings.layout {
-                Layout::Collection => KeyspaceLayout::Collection,
-                Layout::Key => KeyspaceLayout::Key,
-            },
-            conflict: match settings.conflict {
-                Conflicts::Siblings => Conflict::Siblings,
-                Conflicts::Lww => Conflict::Lww,
-                Conflicts::DeleteWins => Conflict::DeleteWins,
-                Conflicts::Refuse => Conflict::Refuse,
-            },
-            quorum: match settings.quorum {
-                Mode::Strict => QuorumMode::Strict,
-                Mode::Sloppy => QuorumMode::Sloppy,
-            },
-            ttl_s: settings.ttl,
-            ttl_max_s: settings.ttl_max,
-            no_dictionary: settings.no_dictionary,
+        let class = ReplicationClass { n: settings.n, r: size(settings.r), w: size(settings.w) };
+        Ok(Self(KeyspaceSpec { class, layout, kind, no_dictionary }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_name_one_kind_and_only_what_it_allows() {
+        let read = |members: &str| serde_json::from_str::<KeyspaceSettings>(&format!("{{{members}}}")).ok();
+        assert_eq!(read(r#""consistent":true"#).unwrap().0.kind, KeyspaceKind::Consistent);
+        assert_eq!([r#""consistent":false"#, r#""conflict":"refuse""#].map(read), [None; 2]);
+        for other in [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl":1"#, r#""ttl_max":1"#] {
+            assert_eq!(read(&format!(r#""consistent":true,{other}"#)), None);
         }
     }
 }

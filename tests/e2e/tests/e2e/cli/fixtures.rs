@@ -137,7 +137,7 @@ fn check_definitions(dev: &Dev, version: &str) {
         ("types", json!({ "conflict": "siblings", "layout": "collection", "quorum": "strict", "w": "majority" })),
         ("ttl", json!({ "layout": "key", "quorum": "sloppy", "n": 2, "r": 1, "w": 2, "ttl": 1_576_800_000 })),
         ("expiring", json!({ "conflict": "lww", "ttl": 1_576_800_000, "ttl_max": 3_153_600_000_u64 })),
-        ("consistent", json!({ "conflict": "refuse", "n": 3, "ttl": null })),
+        ("consistent", json!({ "consistent": true, "conflict": null, "n": 3, "ttl": null })),
     ] {
         let shown = json_of(dev, &["keyspace", "show", keyspace, "--json"]);
         for (name, value) in settings.as_object().unwrap() {

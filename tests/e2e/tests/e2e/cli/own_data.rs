@@ -51,14 +51,14 @@ fn an_import_and_its_preview_report_repeated_keys_and_mixed_columns() {
 }
 
 #[test]
-fn a_consistent_keyspace_is_called_so_except_in_json() {
+fn a_consistent_keyspace_is_called_so_and_takes_no_setting_of_a_merging_one() {
     let dev = Dev::start_one();
-    for word in ["consistent", "refuse"] {
-        let created = dev.run(&["keyspace", "create", &word[..3], "--conflict", word]).ok();
-        assert!(created.contains(" consistent "), "{created}");
+    for flag in ["--quorum=sloppy", "--ttl=5"] {
+        assert!(dev.run(&["keyspace", "create", "k", "--consistent", flag]).err.contains("cannot be used with"));
+        assert!(dev.run(&["keyspace", "set", "core", flag]).err.contains("error[bad_request]"));
     }
-    assert!(!dev.run(&["ls"]).ok().contains("refuse"));
-    assert!(dev.run(&["ls", "--json"]).ok().contains(r#""conflict":"refuse""#));
+    assert!(dev.run(&["keyspace", "create", "k", "--consistent"]).ok().contains(" consistent "));
+    assert!(dev.run(&["ls", "--json"]).ok().contains(r#""consistent":true"#));
 }
 
 #[test]

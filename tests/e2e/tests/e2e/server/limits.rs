@@ -6,7 +6,8 @@ use bytes::Bytes;
 use shoal_client::Client;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceRequest, KeyspaceSpec,
+    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceKind, KeyspaceRequest,
+    KeyspaceSpec,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
@@ -133,7 +134,7 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
 }
 
 fn creation() -> ClientRequest {
-    let spec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
+    let spec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
     ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec })
 }
 

@@ -16,7 +16,7 @@ impl Client {
         match (task, response) {
             (Task::Read { key, get, floor, then }, ClientResponse::Got(got)) => {
                 let object = history.got(world, BegunRead { key, floor: &floor }, &get, &got);
-                let view = object.view(history.space_of(key).spec.conflict, self.clock(world).wall);
+                let view = object.view(history.space_of(key).spec.conflict(), self.clock(world).wall);
                 let memory = Memory { object, context: got.context, view };
                 if let Some((operation, w)) = then {
                     let observed = Observed { object: memory.object.clone(), contexts: vec![memory.context.clone()] };

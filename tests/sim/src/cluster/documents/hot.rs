@@ -65,8 +65,8 @@ struct Plan {
 
 impl HotDocument {
     pub(super) fn new(keyspace: KeyspaceId, spec: KeyspaceSpec, key: u64) -> Self {
-        let model = History::new(match spec.conflict {
-            Conflict::Siblings | Conflict::Refuse => Mode::Siblings,
+        let model = History::new(match spec.conflict() {
+            Conflict::Siblings => Mode::Siblings,
             Conflict::Lww => Mode::Lww,
             Conflict::DeleteWins => Mode::DeleteWins,
         });
@@ -92,7 +92,7 @@ impl HotDocument {
     }
 
     fn compare(&self, object: &Object) -> Result<(), String> {
-        let shown = Document::of(&object.view(self.spec.conflict, WallTime(0)));
+        let shown = Document::of(&object.view(self.spec.conflict(), WallTime(0)));
         let expected = self.model.read(0).map(|document| {
             let mut conflicts: BTreeMap<String, Vec<String>> = BTreeMap::new();
             for (path, values) in &document.conflicts {
@@ -180,7 +180,7 @@ impl Application<'_> {
         hot.first_concurrent = hot.log.len();
 
         // A put replaces the values that may be pruned, and the hidden fields that may be purged. No device keeps such a read.
-        if !is_determined || hot.spec.conflict == Conflict::DeleteWins && hot.model.read(0).is_none() {
+        if !is_determined || hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none() {
             let (request, copy) = (request::draw_put(&mut world.dice), Some(hot.copies.len() - 1));
             self.write_hot(index, &Plan { request, date, copy, is_offline: false });
             self.hot[index].copies.pop();
@@ -229,7 +229,7 @@ impl Application<'_> {
         if plan.is_offline && world.mutant != Some(Mutant::NothingOvertaken) {
             let changes = match plan.copy {
                 None => vec![Path::new()],
-                Some(_) if hot.spec.conflict.is_lww() => observed.object.changes(operation, wall),
+                Some(_) if hot.spec.conflict().is_lww() => observed.object.changes(operation, wall),
                 Some(_) => Vec::new(),
             };
             let found = hot.copies.last().expect("a round begins with a read");

@@ -144,7 +144,7 @@ impl Document {
                 pairs.map(|(reading, choice)| reading.clone().into_iter().chain(choice.clone()).collect()).collect();
         }
 
-        let needs_marker = self.spec.conflict == Conflict::DeleteWins && self.form != Form::Plain;
+        let needs_marker = self.spec.conflict() == Conflict::DeleteWins && self.form != Form::Plain;
         let if_present = |mut reading: Reading| {
             let is_marked = reading.remove(&(MARKER.into(), String::new())).is_some();
             (is_marked || !needs_marker && !reading.is_empty()).then_some(reading)
@@ -162,7 +162,7 @@ impl Document {
             let is_live = !self.is_removed(writes, bit, field, part);
             let is_expired = write.expires_at.is_some_and(|at| at <= wall);
             match part {
-                FieldEdit::Put(json) if self.spec.conflict != Conflict::Siblings => {
+                FieldEdit::Put(json) if self.spec.conflict() != Conflict::Siblings => {
                     let value = Reading::from_iter((!is_expired).then(|| ((field.into(), json.clone()), bit)));
                     candidates.push((
                         write.binding.as_ref().map(|bound| (bound.date, bound.session)),
@@ -192,7 +192,7 @@ impl Document {
         self.each(writes & !(bit - 1)).any(|(_, other)| {
             let replaces = match other.part(field) {
                 Some(FieldEdit::Remove) => true,
-                Some(FieldEdit::Put(_)) => self.spec.conflict == Conflict::Siblings,
+                Some(FieldEdit::Put(_)) => self.spec.conflict() == Conflict::Siblings,
                 Some(FieldEdit::Insert(_)) => other.reinserts & bit != 0,
                 Some(FieldEdit::Discard(element)) => *part == FieldEdit::Insert(*element),
                 Some(FieldEdit::Add(_)) | None => false,

@@ -152,7 +152,7 @@ pub(super) fn explain(
     object: &Bytes,
 ) -> Result<BTreeSet<Option<Reading>>, String> {
     let object = Object::decode(object).expect("nodes send canonical objects");
-    let shown = document.walls(window).map(|wall| object.view(document.spec.conflict, wall));
+    let shown = document.walls(window).map(|wall| object.view(document.spec.conflict(), wall));
     let shown: Vec<_> = shown.map(|view| (view != View::Absent).then(|| content("", &view))).collect();
 
     let mut readings = document.readings(window);

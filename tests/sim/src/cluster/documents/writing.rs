@@ -33,7 +33,7 @@ impl Application<'_> {
         let (world, document) = (&mut self.sim.world, &mut self.documents[index]);
         let is_blind = observed.contexts.is_empty();
         let now = client_clock(world.now, 0);
-        let is_absent = !is_blind && observed.object.is_absent(document.spec.conflict, now.wall);
+        let is_absent = !is_blind && observed.object.is_absent(document.spec.conflict(), now.wall);
         let Some(mut edit) = document.draw(&mut world.dice, world.now, is_absent) else { return };
         // A whole write that has read nothing could show hidden fields, unless tombstone GC has purged them.
         if is_blind && edit.clears {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    BatchItem, ClientRequest, ClusterRequest, DataRequest, Find, Get, KeyspaceLayout, KeyspaceSpec, Operate, Scan,
-    ScanScope, Write,
+    BatchItem, ClientRequest, ClusterRequest, DataRequest, Find, Get, KeyspaceKind, KeyspaceLayout, KeyspaceSpec,
+    Operate, Scan, ScanScope, Write,
 };
 use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
@@ -79,7 +79,8 @@ pub(super) struct Occasion {
 impl Dataset {
     pub(super) fn create(sim: &mut Sim) -> Self {
         let mut make = |name, spec| sim.make(&KeyspaceName::new(name).expect("a name"), spec).expect("a keyspace").id;
-        let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, conflict: Conflict::Lww, ..USUAL };
+        let spec =
+            KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
         Self {
             usual: make("usual", spec),
             unreplicated: make("unreplicated", KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..spec }),

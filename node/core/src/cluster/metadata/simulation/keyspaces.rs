@@ -1,8 +1,7 @@
 //! Histories of keyspace changes: acknowledged changes stay, and a name has at most one keyspace.
 
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::ReplicationClass;
+use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::object::Conflict;
 use shoal_testkit::tier;
 
@@ -13,14 +12,8 @@ fn name(text: &str) -> KeyspaceName {
 }
 
 pub(super) fn create(text: &str) -> KeyspaceCommand {
-    let class = ReplicationClass { n: 3, r: 0, w: 0 };
-    let layout = KeyspaceLayout::Collection;
-    let conflict = Conflict::Siblings;
-    let quorum = QuorumMode::Strict;
-    KeyspaceCommand::Create {
-        name: name(text),
-        spec: KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false },
-    }
+    let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
+    KeyspaceCommand::Create { name: name(text), spec }
 }
 
 #[test]
@@ -72,7 +65,7 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     let set = world.change(1, KeyspaceCommand::Set { name: name("app"), change });
     world.run_for(SETTLE);
     let set = world.verdicts[&set].clone().unwrap();
-    assert_eq!((set.id, set.spec.quorum, set.spec.ttl_s), (info.id, QuorumMode::Sloppy, Some(60)));
+    assert_eq!((set.id, set.spec.quorum(), set.spec.ttl_s()), (info.id, QuorumMode::Sloppy, Some(60)));
     assert_eq!(world.metadata(0).keyspace_by_id(info.id), Some(&set));
 
     let dropped = world.change(2, KeyspaceCommand::Drop { name: name("app") });
@@ -251,11 +244,14 @@ fn an_invalid_keyspace_is_refused_at_once() {
     assert_eq!(refused(with(|spec| spec.class.n = 0)), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.n = 16)), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.w = 4)), "bad_request");
-    assert_eq!(refused(with(|spec| spec.ttl_s = Some(0))), "bad_request");
-    assert_eq!(refused(with(|spec| (spec.conflict, spec.ttl_max_s) = (Conflict::Siblings, Some(5)))), "bad_request");
-    let too_large =
-        |spec: &mut KeyspaceSpec| (spec.conflict, spec.ttl_s, spec.ttl_max_s) = (Conflict::Lww, Some(6), Some(5));
-    assert_eq!(refused(with(too_large)), "bad_request");
+    assert_eq!(refused(with(|spec| (spec.kind, spec.class.w) = (KeyspaceKind::Consistent, 1))), "bad_request");
+    for (conflict, ttl_s, ttl_max_s) in
+        [(Conflict::Siblings, Some(0), None), (Conflict::Siblings, None, Some(5)), (Conflict::Lww, Some(6), Some(5))]
+    {
+        let kind = KeyspaceKind::Merging { conflict, quorum: QuorumMode::Strict, ttl_s, ttl_max_s };
+        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, kind);
+        assert_eq!(refused(KeyspaceCommand::Create { name: name("app"), spec }), "bad_request");
+    }
     assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");
     let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)) };
     assert_eq!(refused(KeyspaceCommand::Set { name: name("app"), change }), "unknown_keyspace");

@@ -6,7 +6,6 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::Conflict;
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::{Changes, ShownRow};
 use shoal_storage::invariants::Violation;
@@ -84,8 +83,7 @@ impl ChangePoll {
             return Step::Respond(Err(error));
         }
 
-        let is_confirmed = self.watched.conflict == Conflict::Refuse;
-        let rows_max = if is_confirmed { CONFIRMED_ROWS_MAX - OPEN_MAX } else { usize::MAX };
+        let rows_max = if self.watched.has_votes { CONFIRMED_ROWS_MAX - OPEN_MAX } else { usize::MAX };
         let ChangeReading { oldest_first, open, first, began, rows, rows_bytes, .. } = &mut self.reading;
         began.get_or_insert((cx.around.now.instant, cx.around.calendar.horizon));
         while open.len() < OPEN_MAX && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde_json::json;
-use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, Policy};
+use shoal_client::{Client, Conflict, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Policy};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, Operate};
 use shoal_protocol::codec;
@@ -39,7 +39,12 @@ impl PublicSite {
         let url = format!("shoal://{address}/?ca={}", server.facts().ca_pin);
         let operator = Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
         let class = ReplicationClass { n: 1, r: 0, w: 0 };
-        let spec = KeyspaceSpec { class, layout: KeyspaceLayout::Collection, conflict: Conflict::Lww, ..USUAL };
+        let spec = KeyspaceSpec {
+            class,
+            layout: KeyspaceLayout::Collection,
+            kind: KeyspaceKind::merging(Conflict::Lww),
+            ..USUAL
+        };
         let keyspace = operator.create_keyspace("app", spec).await.unwrap().id;
         Self { operator, address, url, keyspace, _node: (server, data) }
     }

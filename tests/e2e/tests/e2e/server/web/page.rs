@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest, KeyspaceSpec, PROTOCOL_VERSIONS,
-    Status, Welcome,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceKind, KeyspaceRequest, KeyspaceSpec,
+    PROTOCOL_VERSIONS, Status, Welcome,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -91,7 +91,11 @@ impl Page {
 
 /// Creates a keyspace and returns a key in it.
 pub(super) async fn place(page: &mut Page) -> Place {
-    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 0, w: 0 }, conflict: Conflict::Lww, ..USUAL };
+    let spec = KeyspaceSpec {
+        class: ReplicationClass { n: 1, r: 0, w: 0 },
+        kind: KeyspaceKind::merging(Conflict::Lww),
+        ..USUAL
+    };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else { panic!("no keyspace") };
     Place { keyspace: keyspace.id, collection: "".into(), key: "ada".into() }

@@ -1,0 +1,133 @@
+//! The kinds of keyspaces, and their settings.
+//!
+//! Source: docs/decisions/0102.
+//! Invariant: code matches on a kind or asks for one of its properties, so the compiler lists what a new kind must decide.
+
+use serde::{Deserialize, Serialize};
+
+use super::{KeyspaceLayout, QuorumMode};
+use crate::id::ReplicationClass;
+use crate::object::Conflict;
+
+/// The settings of a keyspace. Only `quorum` and `ttl_s` can be changed later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyspaceSpec {
+    /// Replicas and quorums. A consistent keyspace needs majorities.
+    pub class: ReplicationClass,
+    /// Placement of keys.
+    pub layout: KeyspaceLayout,
+    /// How replicas agree.
+    pub kind: KeyspaceKind,
+    /// Whether nodes compress the values without trained dictionaries, which keep fragments of deleted values on their
+    /// disks. Small values then take more space.
+    pub no_dictionary: bool,
+}
+
+/// How the replicas of a keyspace agree, with the settings that this allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyspaceKind {
+    /// Replicas accept writes independently, and merge them.
+    Merging {
+        /// Treatment of concurrent register writes.
+        conflict: Conflict,
+        /// Which acknowledgements count.
+        quorum: QuorumMode,
+        /// Default lifetime of register values in seconds.
+        ttl_s: Option<u32>,
+        /// Makes this an *expiring keyspace*, whose keys leave no tombstones: the longest lifetime of a value in seconds.
+        /// Such a keyspace has only registers, under `lww`, and its `ttl_s` is at most this.
+        ttl_max_s: Option<u32>,
+    },
+    /// A majority decides each write, so reads and writes are linearizable; see `conditional`.
+    Consistent,
+}
+
+impl KeyspaceSpec {
+    /// Returns the settings for three replicas and majority quorums.
+    #[must_use]
+    pub const fn new(layout: KeyspaceLayout, kind: KeyspaceKind) -> Self {
+        Self { class: ReplicationClass { n: 3, r: 0, w: 0 }, layout, kind, no_dictionary: false }
+    }
+
+    /// Sets the quorum mode, if the kind has that setting.
+    #[must_use]
+    pub const fn with_quorum(mut self, new: QuorumMode) -> Self {
+        match &mut self.kind {
+            KeyspaceKind::Merging { quorum, .. } => *quorum = new,
+            KeyspaceKind::Consistent => {}
+        }
+        self
+    }
+
+    /// Sets the default lifetime in seconds, if the kind has that setting.
+    #[must_use]
+    pub const fn with_ttl(mut self, new: Option<u32>) -> Self {
+        match &mut self.kind {
+            KeyspaceKind::Merging { ttl_s, .. } => *ttl_s = new,
+            KeyspaceKind::Consistent => {}
+        }
+        self
+    }
+
+    /// Returns the rule by which objects are viewed. The value of a consistent key is a sibling of its hidden `Ledger`.
+    #[must_use]
+    pub const fn conflict(&self) -> Conflict {
+        match self.kind {
+            KeyspaceKind::Merging { conflict, .. } => conflict,
+            KeyspaceKind::Consistent => Conflict::Siblings,
+        }
+    }
+
+    /// Returns which acknowledgements count.
+    #[must_use]
+    pub const fn quorum(&self) -> QuorumMode {
+        match self.kind {
+            KeyspaceKind::Merging { quorum, .. } => quorum,
+            KeyspaceKind::Consistent => QuorumMode::Strict,
+        }
+    }
+
+    /// Returns the default lifetime of values.
+    #[must_use]
+    pub const fn ttl_s(&self) -> Option<u32> {
+        match self.kind {
+            KeyspaceKind::Merging { ttl_s, .. } => ttl_s,
+            KeyspaceKind::Consistent => None,
+        }
+    }
+
+    /// Returns the longest lifetime of values, if this is an expiring keyspace.
+    #[must_use]
+    pub const fn ttl_max_s(&self) -> Option<u32> {
+        match self.kind {
+            KeyspaceKind::Merging { ttl_max_s, .. } => ttl_max_s,
+            KeyspaceKind::Consistent => None,
+        }
+    }
+}
+
+impl KeyspaceKind {
+    /// Returns the merging kind with strict quorums and no expiry.
+    #[must_use]
+    pub const fn merging(conflict: Conflict) -> Self {
+        Self::Merging { conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None }
+    }
+
+    /// Returns whether keys have versions, conditions and locks instead of contexts.
+    #[must_use]
+    pub const fn has_versions(self) -> bool {
+        match self {
+            Self::Merging { .. } => false,
+            Self::Consistent => true,
+        }
+    }
+
+    /// Returns whether rows are Paxos votes: a replica must not forget one, and a proposer confirms what is read.
+    #[must_use]
+    pub const fn has_votes(self) -> bool {
+        match self {
+            Self::Merging { .. } => false,
+            Self::Consistent => true,
+        }
+    }
+}
