@@ -188,7 +188,8 @@ impl Sim {
             admin,
             watchers,
             watches,
-            browsers: None, is_stormy: false,
+            browsers: None,
+            is_stormy: false,
             wrong_clocks: None,
         }
     }

@@ -37,7 +37,7 @@ impl NumberedTask {
         let info = validate::keyspace(around, operate.place.keyspace)?;
         validate::merges(info)?;
         let invalid = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
-        if info.spec.ttl_max_s.is_some() {
+        if info.spec.ttl_max_s().is_some() {
             return invalid("an expiring keyspace purges its keys, so it takes no numbered writes");
         } else if number == 0 {
             return invalid("the writes of a session are numbered from 1");
@@ -134,7 +134,7 @@ impl NumberedTask {
         // A repetition is acknowledged even if its document was deleted since.
         if !numbered.is_repetition(found) {
             let is_ahead = |seen: &Context| !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen));
-            match (found.check_target(operation, self.spec.conflict, wall), &self.read_error) {
+            match (found.check_target(operation, self.spec.conflict(), wall), &self.read_error) {
                 // Only a quorum proves that a document is absent. A client that has read a later state knows better.
                 (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {}
                 (Err(RequestError::NoDocument), Some(error)) => return Err(error.clone()),
@@ -181,7 +181,7 @@ impl NumberedTask {
 
     /// Returns whether the operation has its effect only on content that the read shows.
     fn is_removal(&self) -> bool {
-        self.operate.operation.removes_seen(self.spec.conflict)
+        self.operate.operation.removes_seen(self.spec.conflict())
     }
 
     fn is_weak_or_sloppy(&self) -> bool {

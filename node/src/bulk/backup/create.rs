@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 
 use super::catalog::{BackupSummary, Catalog};
 use super::lock::{RepositoryLock, STALE_AFTER};
-use super::manifest::{BackupId, Manifest};
+use super::manifest::Manifest;
 use super::partition::{Absences, KeyspaceBackup};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
@@ -135,7 +135,7 @@ impl Args {
         }
         let bar = progress::bytes(None).with_message(format!("of {}", info.name));
         let (r, frame_bytes) =
-            (self.r.filter(|_| !info.spec.is_consistent()), FRAME_BYTES.min(self.part_bytes as usize));
+            (self.r.filter(|_| !info.spec.kind.has_votes()), FRAME_BYTES.min(self.part_bytes as usize));
         let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, absences, bar: &bar };
         let partitions = stream::iter(0..PARTITIONS_COUNT).map(|index| backup.save(index));
         let saved = partitions.buffer_unordered(self.jobs.into()).try_collect().await;
@@ -172,10 +172,6 @@ impl FullSchedule {
         now: WallTime,
     ) -> Result<Manifest, Failure> {
         let latest = repository.ids().await?.pop();
-        if latest.as_ref().is_some_and(BackupId::is_of_version_1) {
-            let failure = Failure::new(BACKUP, format!("{repository} contains a backup of an earlier format"));
-            return Err(failure.hint("choose another directory"));
-        }
         let mut manifest = Manifest::new(cluster, latest.as_ref(), keyspaces, now);
         let chain = Catalog::read(repository, latest.as_ref()).await?;
         let unfinished = repository.unfinished(latest.as_ref()).await?;

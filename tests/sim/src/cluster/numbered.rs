@@ -105,7 +105,7 @@ impl NumberedClients {
         let (grant, number, operation) = writer.writes[index].clone();
         // A lost disk may take a weak write with it.
         let w = (!world.is_risky() && world.dice.percent(20)).then_some(1);
-        let quorum = world.dice.percent(30).then_some(writer.spec.quorum);
+        let quorum = world.dice.percent(30).then_some(writer.spec.quorum());
         let operate = Box::new(Operate { place: writer.place.clone(), operation, context: None, w, quorum });
         let request = ClientRequest::Data(DataRequest::Numbered { operate, number });
         let call = Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
@@ -145,7 +145,7 @@ impl NumberedWriter {
             let write = Numbered { session: grant.actor, number, operation: &operation, seen: None };
             object.merge_into(&write.bind(&object, WallTime(0)).expect("the numbers are in order"));
         }
-        object.view(self.spec.conflict, WallTime(0))
+        object.view(self.spec.conflict(), WallTime(0))
     }
 }
 
@@ -180,7 +180,7 @@ impl Sim {
 
             let NumberedClients { writers, attempts } = &self.numbered;
             let (writer, object) = (&writers[at], Object::decode(&got.object).expect("nodes send canonical objects"));
-            let view = object.view(writer.spec.conflict, WallTime(0));
+            let view = object.view(writer.spec.conflict(), WallTime(0));
             let is_right = if writer.is_shared {
                 let adders = || writers.iter().filter(|writer| writer.is_shared);
                 let least: usize = adders().map(|writer| writer.acked_count).sum();

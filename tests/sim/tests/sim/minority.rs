@@ -1,6 +1,6 @@
 //! Nodes without a majority take weak and sloppy writes, also after a restart. All times are virtual.
 
-use shoal_protocol::client::{DataRequest, Get, KeyspaceSpec, Operate, QuorumMode};
+use shoal_protocol::client::{DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode};
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Conflict, Operation, Patch, Value, View};
@@ -33,7 +33,7 @@ fn shown(stage: &mut Stage, keyspace: KeyspaceId, key: u32) -> View {
 #[test]
 fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
     let mut stage = Stage::new(3);
-    let app = stage.create_as("app", KeyspaceSpec { conflict: Conflict::Lww, ..USUAL });
+    let app = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
     let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass { n: 3, r: 1, w: 1 }, ..USUAL });
     let put = |field: u32| (vec![format!("f{field}")], Operation::Put { value: Value::json("true") });
     let fields = Operation::Patch(Patch::new((0..250).map(put).collect()).unwrap());
@@ -63,7 +63,7 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
 #[test]
 fn two_restarted_nodes_of_five_take_sloppy_writes_but_no_strict_ones_and_do_not_vote() {
     let mut stage = Stage::new(5);
-    let sloppy = stage.create_as("sloppy", KeyspaceSpec { quorum: QuorumMode::Sloppy, ..USUAL });
+    let sloppy = stage.create_as("sloppy", USUAL.with_quorum(QuorumMode::Sloppy));
     let (app, core) = (stage.create_as("app", USUAL), stage.create_as("core", CONSISTENT));
     after(&mut stage, &[Crash(0), Crash(1), Crash(2), Crash(3), Crash(4), Boot(0), Boot(1)]);
 

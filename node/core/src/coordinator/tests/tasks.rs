@@ -109,7 +109,7 @@ fn only_a_write_that_its_client_will_not_repeat_gets_new_stamps() {
         [(DataRequest::Propose(proposal.clone()), 1), (DataRequest::ProposeOnce(proposal), 9)]
     {
         let mut scene = Scene::new();
-        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.conflict = Conflict::Refuse;
+        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.kind = KeyspaceKind::Consistent;
         scene.start(request);
         for _ in 0..attempts_count {
             assert_eq!(outcome(&scene), "request 1 propose");

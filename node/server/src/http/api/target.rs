@@ -87,7 +87,7 @@ impl AddressedObject {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
         let object_bytes = object.len();
         let place = self.place.clone();
-        let conflict = self.info.spec.conflict;
+        let conflict = self.info.spec.conflict();
         let (shown, now, representation) = (Some(context::text(&context)), caller.now(), reading.r#as);
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
@@ -129,9 +129,9 @@ impl AddressedObject {
             }
         }
 
-        if !self.info.spec.is_consistent() {
+        if !self.info.spec.kind.has_versions() {
             let (operation, _memory) = change.merging(caller, terms).await?;
-            let mut operation = seen.settle(operation, self.info.spec.conflict)?;
+            let mut operation = seen.settle(operation, self.info.spec.conflict())?;
             if let Some(expiry) = writing.expiry(caller.now())? {
                 Box::pin(self.check_expiry(caller, writing, &operation, expiry)).await?;
                 operation.expire_by_default(Some(expiry));
@@ -166,7 +166,7 @@ impl AddressedObject {
         operation: &Operation,
         expiry: WallTime,
     ) -> Result<(), Problem> {
-        let (conflict, now) = (self.info.spec.conflict, caller.now());
+        let (conflict, now) = (self.info.spec.conflict(), caller.now());
         if operation.value().is_none() {
             return Err(Problem::request("expires_in, expires_at: only the value of a register can expire"));
         } else if !operation.needs_document(conflict) {
