@@ -171,7 +171,10 @@ impl Object {
     pub fn is_reduced_by(&self, delta: &Self) -> bool {
         let body = &self.body;
         let cells = body.counter.live_count_after(&delta.body.counter) + body.live_cells_below_after(&delta.body);
-        cells < body.live_cells() || !self.removals(delta).is_empty() || self.context.covers_all(&delta.reach())
+        cells < body.live_cells()
+            || !self.removals(delta).is_empty()
+            || self.context.covers_all(&delta.reach())
+            || self.weight_marked_by(delta) > 0
     }
 
     /// Returns the types with live content, in the order of their tags. More than one is a type conflict.

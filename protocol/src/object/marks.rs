@@ -27,6 +27,12 @@ impl Object {
         self.body.marks_count() > 0
     }
 
+    /// Returns the weight of the elements that `delta` is the first to mark as removed, with their marks.
+    #[must_use]
+    pub fn weight_marked_by(&self, delta: &Self) -> usize {
+        marked_weight(&self.body, &delta.body)
+    }
+
     /// Returns the idle marks, in no particular order.
     pub(super) fn idle_marks(&self) -> Vec<IdleMark> {
         let mut found = Vec::new();
@@ -52,9 +58,7 @@ impl Object {
 /// Collects the idle marks at and below a field whose path has `path_bytes`. Each of them may be all that keeps that path.
 fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
     if !body.marks.is_empty() {
-        let arrays = body.register.iter().filter_map(|(_, entry)| entry.value.elements());
-        let mut written: Vec<Element> = arrays.flatten().collect();
-        written.sort_unstable();
+        let written = written_elements(body);
         for (element, dots) in body.marks.iter().filter(|(element, _)| written.binary_search(element).is_err()) {
             found.extend(dots.iter().map(|(dot, &date)| IdleMark {
                 date,
@@ -66,6 +70,29 @@ fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
     if body.map.marks_count() > 0 {
         body.map.iter().for_each(|(name, field)| collect_idle(field, path_bytes + name.len(), found));
     }
+}
+
+fn marked_weight(body: &Body, delta: &Body) -> usize {
+    let below = delta.map.iter().filter_map(|(name, inner)| Some(marked_weight(body.map.get(name)?, inner)));
+    let mut weight: usize = below.sum();
+    if !delta.marks.is_empty() {
+        let written = written_elements(body);
+        for (element, _) in delta.marks.iter() {
+            let is_held = body.set.get(element).is_some() || written.binary_search(element).is_ok();
+            if is_held && body.marks.get(element).is_none() {
+                weight += element.weight() + MARK_WEIGHT;
+            }
+        }
+    }
+    weight
+}
+
+/// Returns the elements of all arrays that are written in a field, sorted.
+fn written_elements(body: &Body) -> Vec<Element> {
+    let arrays = body.register.iter().filter_map(|(_, entry)| entry.value.elements());
+    let mut written: Vec<Element> = arrays.flatten().collect();
+    written.sort_unstable();
+    written
 }
 
 /// Most weight of the idle marks of one object, in bytes. Guess: the last 500 removals of short elements.

@@ -87,7 +87,8 @@ impl Quotas {
             let frees = delta.is_removal() && adds_little && current.is_reduced_by(delta);
             if let Some(Excess { error, is_far }) = excess {
                 let revives = is_live(&merged) && !is_live(current);
-                let shrinks = || !revives && merged.encode().len() <= current.encode().len();
+                let marked = if frees { current.weight_marked_by(delta) } else { 0 };
+                let shrinks = || !revives && merged.encode().len() <= current.encode().len() + marked;
                 // Concurrent replacements become siblings, so they could grow an object without end.
                 let may_pass = !is_far || frees || delta.is_removal() && shrinks();
                 let is_admitted = may_pass && (delta.is_small_removal() || shrinks());

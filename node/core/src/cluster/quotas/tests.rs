@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, NodeId, Partition};
-use shoal_protocol::object::{Mint, Operation, Value, bind};
+use shoal_protocol::object::{Element, Mint, Operation, Patch, Value, bind};
 use shoal_protocol::time::Hlc;
 
 use super::*;
@@ -80,6 +80,30 @@ fn far_above_a_quota_a_delete_cannot_leave_much_more_than_it_removes() {
     quotas.note_totals(NOW, &[(subtree("c"), live(10_000 + FAR_BYTES_MIN))]);
     let admitted = [&stored, &invented].map(|seen| quotas.admit(NOW, &key(), &stored, &write(2, 0, seen)).is_ok());
     assert_eq!(admitted, [true, false]);
+}
+
+#[test]
+fn a_full_quota_admits_the_removal_of_the_elements_that_an_array_shows() {
+    let patch = |actor, parts: Vec<Operation>, seen: &Object| {
+        let parts = parts.into_iter().map(|part| (vec!["tags".to_owned()], part)).collect();
+        let mint = Mint { dot: Dot { actor: Actor(actor), n: 256 }, prev: 0, hlc: Hlc(actor), total: None };
+        bind(&Operation::Patch(Patch::new(parts).unwrap()), &mint, seen).unwrap()
+    };
+    let removals = |from: i64, to: i64| -> Vec<Operation> {
+        (from..to).map(|n| Operation::SetRemove { element: Element::Int(n) }).collect()
+    };
+    let value = Value::json(format!("{:?}", Vec::from_iter(0..200)));
+    let written = patch(1, vec![Operation::Put { value }], &Object::default());
+    let stored = merge(&written, &patch(2, removals(0, 1), &written));
+
+    let quotas = quotas(&[("app/c", 10_000)]);
+    let admitted = |used| {
+        quotas.note_totals(NOW, &[(subtree("c"), live(used))]);
+        [(1, 2), (0, 200), (200, 201), (199, 400)]
+            .map(|(from, to)| quotas.admit(NOW, &key(), &stored, &patch(3, removals(from, to), &stored)).is_ok())
+    };
+    assert_eq!(admitted(10_000), [true, true, true, false]);
+    assert_eq!(admitted(10_000 + FAR_BYTES_MIN), [true, true, false, false]);
 }
 
 #[test]
