@@ -2,7 +2,7 @@
 //!
 //! Shape: a path leads through maps, and on into each JSON value on its way. There an array stands for each of its
 //! elements, unless it lies directly in another array. Of two members with one name the last counts, as in browsers.
-//! Invariant: a JSON value is read in one pass, and the field in one more. No tree is built.
+//! Invariant: the number of passes through a JSON value does not depend on the path. No tree is built.
 
 use std::fmt;
 
@@ -95,11 +95,7 @@ fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(Term)) -> bool {
 /// Does the same for a JSON text. An invalid text has no fields.
 fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> bool {
     let Ok(json) = str::from_utf8(json).map(json::well_formed) else { return false };
-    let (mut reader, mut found) = (serde_json::Deserializer::from_str(&json), Vec::new());
-    let search = FieldSearch { path, is_element: false, found: &mut found };
-    if search.deserialize(&mut reader).and_then(|()| reader.end()).is_err() {
-        return false;
-    }
+    let Some(found) = values_at(&json, path).or_else(|| values_past_huge_numbers(&json, path)) else { return false };
 
     let mut scalar = |json: &str| Term::from_valid_json(json).into_iter().for_each(&mut *visit);
     for value in &found {
@@ -111,6 +107,32 @@ fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> 
         }
     }
     !found.is_empty()
+}
+
+/// Returns the values at a path; `None` if the text is invalid, or a number on the way is beyond the range of doubles.
+fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
+    let (mut reader, mut found) = (serde_json::Deserializer::from_str(json), Vec::new());
+    let search = FieldSearch { path, is_element: false, found: &mut found };
+    search.deserialize(&mut reader).and_then(|()| reader.end()).ok()?;
+    Some(found)
+}
+
+/// Searches a copy in which each number is a 0 and spaces, and returns the values at the same offsets in `json`.
+fn values_past_huge_numbers<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
+    serde_json::from_str::<IgnoredAny>(json).ok()?;
+    let (mut copy, mut in_text, mut is_escaped, mut in_number) = (String::new(), false, false, false);
+    for c in json.chars() {
+        let blank = if in_number { ' ' } else { '0' };
+        in_number = !in_text && matches!(c, '-' | '0'..='9') || in_number && matches!(c, '.' | 'e' | 'E' | '+');
+        in_text ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        copy.push(if in_number { blank } else { c });
+    }
+    let original = |value: &str| {
+        let rest = json.get(value.as_ptr().addr() - copy.as_ptr().addr()..)?;
+        <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok().map(RawValue::get)
+    };
+    values_at(&copy, path)?.into_iter().map(original).collect()
 }
 
 /// Collects the values at a path below one JSON value.
@@ -198,3 +220,22 @@ impl Visitor<'_> for IsNamed<'_> {
 
 /// Most entries of one row in one index. It bounds what a single write adds to a flush.
 pub const INDEX_TERMS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_beyond_the_range_of_doubles_hides_no_other_element() {
+        let terms = |number: &str| {
+            let json = format!(r#"["é\"\\",true,{number},{{"a1":{number}}},{{"a1":[{{"b":-12.5}},{{"b":["3",4]}}]}}]"#);
+            let mut terms = Vec::new();
+            each_json_term(json.as_bytes(), &["a1".into(), "b".into()], &mut |term| terms.push(term));
+            terms
+        };
+        assert_eq!([terms("1").len(), terms("1e+").len()], [3, 0]);
+        for huge in ["1e999", "-1.5E+99999999999", &"9".repeat(400)] {
+            assert_eq!(terms(huge), terms("1"), "{huge}");
+        }
+    }
+}
