@@ -297,6 +297,8 @@ class Blocking(unittest.TestCase):
             self.shoal.put_document(key, {**first.value, "pages": 1}, after=first)
             self.shoal.patch(key, {"login": {"code": Operation.put("b")}, "new": True}, after=read())
             self.shoal.apply_many([(key, Operation.put("c").after(self.shoal.get(key)).at("login", "code"))])
+            self.shoal.apply(key, Operation.put(1).after(self.shoal.get(key)).at("added"))
+            self.assertEqual(self.shoal.get(key).expires_at, first.expires_at)
             self.assertEqual((read().value["login"], read().lifetime), ({"code": "c"}, first.lifetime))
             self.shoal.put_document(key, first.value, after=read(), expires_in=9000)
             self.assertGreater(read().expires_at, first.expires_at)

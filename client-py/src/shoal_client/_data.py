@@ -173,14 +173,6 @@ class Content:
         ends = [value.get("expires_at") for document in self.documents for value in document.get("values", [{}])]
         return max(ends) / 1000 if ends and all(ends) else None
 
-    @property
-    def lifetime(self) -> Json | None:
-        """The expiries of all values, as in a `Document`."""
-        names = self.documents[0]["value"] if [one["type"] for one in self.documents] == ["map"] else ()
-        if fields := {name: lifetime for name in names if (lifetime := self.at(name).lifetime)}:
-            return {"expires_at": None, "fields": fields}
-        return None if self.expires_at is None else {"expires_at": round(self.expires_at * 1000)}
-
     def at(self, *fields: str) -> Content:
         """Returns the content of a map field. Raises `wrong_type` if the path leads through another type."""
         if not fields:
@@ -207,13 +199,24 @@ class Entry(Content):
     weak: bool = False
     #: The version of the value in a consistent keyspace; `None` if the key is absent.
     version: int | None = None
+    #: The same as in a `Document`.
+    lifetime: Json | None = None
+
+    @property
+    def expires_at(self) -> float | None:
+        """When the document or the last value of the register expires, in seconds since 1970; `None` for never."""
+        end = (self.lifetime or {}).get("expires_at")
+        return None if end is None else end / 1000
 
     @staticmethod
     def of(record: Json) -> Entry:
         """Reads a record, or the problem `not_found`."""
         documents = record.get("conflict", [record] if "type" in record else [])
         names = [decode_name(record.get(name)) for name in ("collection", "key")]
-        return Entry(documents, names[0], names[1], record.get("context", "none"), record.get("weak", False), record.get("version"))
+        end = Content(documents).expires_at
+        lifetime = record.get("lifetime") if end is None else {"expires_at": round(end * 1000)}
+        context, weak = record.get("context", "none"), record.get("weak", False)
+        return Entry(documents, names[0], names[1], context, weak, record.get("version"), lifetime)
 
     @staticmethod
     def of_response(document: Json) -> Entry:

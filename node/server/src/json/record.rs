@@ -22,6 +22,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
+use shoal_client::lifetime::Lifetime;
 use shoal_protocol::object::{ContentType, DEPTH_MAX, DocumentLifetime, Element, Value, View};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
@@ -111,6 +112,8 @@ pub struct Whole<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     conflict: Vec<Typed<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    lifetime: Option<Lifetime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
     #[serde(flatten)]
     versioning: Versioning,
@@ -130,10 +133,16 @@ impl<'a> Whole<'a> {
             key: Name::of(key),
             content,
             conflict: contents,
+            lifetime: None,
             context,
             versioning: Versioning::default(),
             weak: false,
         }
+    }
+
+    /// Adds the lifetime, if anything in the row expires. The values of a register show all of theirs.
+    pub fn expiring(self, view: &View, document: Option<DocumentLifetime>) -> Self {
+        Self { lifetime: Lifetime::of(view, document).filter(|_| !matches!(view, View::Register { .. })), ..self }
     }
 
     /// Adds the version of a key in a consistent keyspace.
@@ -277,11 +286,13 @@ struct Line<'a> {
     value: Option<&'a RawValue>,
     #[serde(default)]
     document: Option<DocumentLifetime>,
-    /// Documents of the JSON API have a context, and some a version. Both are ignored, so that they can be imported.
+    /// Documents of the JSON API have a context, and some a version or a lifetime. These are ignored, so that they can be imported.
     #[serde(default, rename = "context")]
     _context: Option<String>,
     #[serde(default, rename = "version")]
     _version: Option<u64>,
+    #[serde(default, rename = "lifetime")]
+    _lifetime: Option<serde::de::IgnoredAny>,
 }
 
 /// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw values.

@@ -211,7 +211,7 @@ fn first_row(head: &[u8], path: &[String]) -> Option<String> {
 fn check_is_record(first: &str) -> io::Result<()> {
     let Ok(ObjectMembers(members)) = serde_json::from_str(first) else { return Ok(()) };
     let names = || members.iter().map(|(name, _)| name.as_str());
-    let known = ["collection", "key", "type", "value", "values", "document", "context", "version"];
+    let known = ["collection", "key", "type", "value", "values", "document", "context", "version", "lifetime"];
     if names().all(|name| known.contains(&name)) {
         return Ok(());
     }

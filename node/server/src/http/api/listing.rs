@@ -170,12 +170,13 @@ pub(super) fn record_of(
 
     let versioning = object.as_ref().filter(|_| conflict == Conflict::Refuse).map(Versioning::of).unwrap_or_default();
     let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
+    let lifetime = object.and_then(|object| object.document_lifetime(conflict, now));
     let text = match representation {
         Representation::Record => {
-            serde_json::to_string(&Whole::new(collection, key, &view, context).versioned(versioning))
+            let record = Whole::new(collection, key, &view, context).expiring(&view, lifetime);
+            serde_json::to_string(&record.versioned(versioning))
         }
         Representation::Document => {
-            let lifetime = object.and_then(|object| object.document_lifetime(conflict, now));
             let document = DocumentRow::new(collection, key, &view, context).expiring(&view, lifetime);
             serde_json::to_string(&document.versioned(versioning))
         }

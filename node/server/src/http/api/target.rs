@@ -112,7 +112,9 @@ impl AddressedObject {
             } else {
                 let text = match representation {
                     Representation::Record => {
-                        to_raw_value(&Whole::new(collection, key, &view, shown).versioned(versioning).weak(weak))
+                        let row = Whole::new(collection, key, &view, shown);
+                        let row = row.expiring(&view, object.document_lifetime(conflict, now));
+                        to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                     Representation::Document => {
                         let row = DocumentRow::new(collection, key, &view, shown);
