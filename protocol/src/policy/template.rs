@@ -161,14 +161,14 @@ impl Template {
         found.filter(|_| if is_exact { rest.is_empty() } else { is_within(b"", rest) })
     }
 
-    /// Returns whether the template names one collection of a group. It writes none below, where no admin would look.
+    /// Returns whether the template writes a collection of a group. It writes none below, where no admin would look.
     fn is_exact(&self) -> bool {
-        self.segments.iter().rev().skip(1).any(|one| matches!(one, TemplateSegment::Group { .. }))
+        self.right == Right::Write && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
     }
 
     /// Returns whether the id of the group tells which collection a role writes with this template.
     pub(super) fn has_known_name(&self) -> bool {
-        (self.is_exact() || self.keys.is_some()) && !self.segments.contains(&TemplateSegment::User)
+        !self.segments.contains(&TemplateSegment::User)
     }
 
     /// Returns whether this template reads all that any user reaches with `other`.

@@ -105,7 +105,7 @@ fn grants_that_open_private_data_or_escape_the_admins_cause_a_warning() {
         ("read:docs/team", "read:docs/team:{group}", Some("private groups")),
         ("write:app keys={user}:", "read:docs/team:{group}", Some("other users")),
         ("read:docs/news", "write:app/team:{group}:notes", Some("cannot erase")),
-        ("read:docs/news", "write:docs/team:{group}", Some("only operators")),
+        ("read:docs/news", "write:docs/team:{group}", None),
         ("read:docs/news", "write:docs/team:{group}:{user}", Some("only operators")),
     ] {
         let file = json!({

@@ -71,6 +71,7 @@ fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
     let user = text(&bob.call("GET /v1/me", None, "200")["user"]);
     ada.call(&format!("PUT {group}/members/{user}"), Some(json!({ "role": "admin" })), "204");
     put("200");
+    bob.call(&format!("PUT /v1/data/app/project:{id}:hidden/1?as=document"), Some(json!({ "title": "a" })), "403");
     assert!(run(&format!("group list --user {user}")).ok().contains(&id));
     assert!(run(&format!("policy check {} {issues}/1", bob.token.trim())).ok().contains("has the role admin"));
     run("backup init saved").ok();
@@ -99,5 +100,5 @@ fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
 const POLICY: &str = r#"
 revoke_within = "1s"
 issuer.main = { url = "https://id.example.com", audience = "test", create = { project = 1 } }
-group.project = { viewer = ["read:app/project:{group}"], admin = ["write:app/project:{group}"] }
+group.project = { viewer = ["read:app/project:{group}"], admin = ["write:app/project:{group}", "write:app/project:{group}:issues"] }
 "#;
