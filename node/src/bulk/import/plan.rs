@@ -246,8 +246,8 @@ impl<'a> Planner<'a> {
         if let ([record], [View::Register { values }]) = (records, there)
             && let [value] = &values[..]
             && let Some(base) = as_base_of(value, record)
-            // A counter that is set must not end when its base expires.
-            && !(self.counters == Counters::Set && matches!(record, View::Counter(_)) && value.expires_at.is_some())
+            // A counter or set that is restored must not end when its base expires.
+            && !(self.counters == Counters::Set && value.expires_at.is_some())
         {
             return self.plan(record, path, Some(&base));
         }
@@ -520,6 +520,17 @@ mod tests {
         assert_eq!(restored(View::Set(vec![Element::Int(1)]), register(&["[2,1]"])), []);
         let put = Patch::new(vec![(path, Operation::Replace { value: Value::json("10") })]).unwrap();
         assert_eq!(restored(register(&["10"]), View::Counter(8)), [(None, Operation::Patch(put))]);
+    }
+
+    #[test]
+    fn a_restored_counter_or_set_replaces_a_base_that_expires() {
+        let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
+        let removal = Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
+        for (record, json) in [(View::Counter(1), "1"), (View::Set(vec![Element::Int(1)]), "[1]")] {
+            let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json(json) }];
+            let steps = planned(&map(record), &map(View::Register { values }), Counters::Set);
+            assert_eq!((&steps[0].1, steps.len()), (&removal, 2));
+        }
     }
 
     #[test]
