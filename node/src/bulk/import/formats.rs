@@ -157,7 +157,7 @@ fn json_lines(
     }
 
     // In the relaxed form, any row can be the first one with a typed value.
-    let is_extended = options.format.map_or(dump.is_none(), |format| format == InputFormat::Mongodb);
+    let (is_mongodb, is_unknown) = (options.format == Some(InputFormat::Mongodb), options.format.or(dump).is_none());
     let mut is_first = true;
     let records = Box::new(move || match rows()? {
         Some((number, Ok(Some(row)))) => {
@@ -168,7 +168,7 @@ fn json_lines(
                 compact(&row).map_err(|error| reason_of(&error))
             } else if format == InputFormat::Dynamodb {
                 dynamodb::plain(&row).and_then(|row| columns.record_of_object(&row))
-            } else if is_extended {
+            } else if is_mongodb || is_unknown && mongodb::recognizes(&row) {
                 mongodb::plain(&row).and_then(|row| columns.record_of_object(&row))
             } else {
                 columns.record_of_object(&row)

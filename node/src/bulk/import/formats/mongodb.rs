@@ -12,6 +12,11 @@ use time::{Date, Month, OffsetDateTime};
 
 use super::columns::{ObjectMembers, member};
 
+/// Returns whether a row may have typed values, and has the `_id` of every document of MongoDB.
+pub(super) fn recognizes(row: &str) -> bool {
+    row.contains("\"$") && member(row, "_id").is_some()
+}
+
 /// Returns the plain JSON of a row. Text that is not JSON stays as it is.
 pub(super) fn plain(row: &str) -> Result<String, String> {
     converted(row, 0)

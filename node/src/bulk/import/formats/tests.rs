@@ -257,7 +257,7 @@ fn an_empty_cell_is_read_by_the_other_rows_in_any_order() {
 #[test]
 fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
     let date = r#""2023-11-14T22:13:20.500Z""#;
-    let rows = |value: &str| format!("{{\"id\":1}}\n{{\"id\":2,\"a\":[{{\"b\":{value}}}]}}");
+    let rows = |value: &str| format!("{{\"id\":1}}\n{{\"id\":2,\"_id\":2,\"a\":[{{\"b\":{value}}}]}}");
     let kept =
         [r#"{"$numberDouble":"NaN"}"#, r#"{"$minKey":1}"#, r#"{"$date":9223372036854775807}"#, r#"{"$oid":"a","b":1}"#];
     let changed = [
@@ -287,6 +287,8 @@ fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
     for invalid in [r#"{"$numberInt":"1,2"}"#, r#"{"$date":"2023-02-30T00:00:00Z"}"#, r#"{"$oid":1}"#] {
         assert!(values(&rows(invalid), "").contains("--format json"), "{invalid}");
     }
+    let own = r#"{"id":1,"a":{"$code":"b"}}"#;
+    assert_eq!([values(own, ""), values(own, "--format mongodb")], [own, r#"{"id":1,"a":"b"}"#]);
     for options in ["--key _id", "--key _id.$oid"] {
         assert_eq!(values(r#"[{"_id":7},{"_id":{"$oid":"ab"}}]"#, options), r#"{"_id":7}{"_id":"ab"}"#);
     }
