@@ -13,6 +13,9 @@ import { preview } from './preview.js';
 import { KEY } from './query.js';
 import { at, rowOf } from './views.js';
 
+// Most documents of a collection whose lifetimes a tab remembers from reads of nodes.
+const LIFETIMES_MAX = 10_000;
+
 export class Documents extends Source {
   #access;
   #schema;
@@ -22,7 +25,10 @@ export class Documents extends Source {
   constructor(access, schema) {
     super(access, {
       local: (key, reading) => this.#verdict(key, reading).document,
-      remote: ({ key, value }) => this.#check(key, value).document,
+      remote: ({ key, value, lifetime }) => {
+        this.#note(key, lifetime && viewOf(lifetime));
+        return this.#check(key, value).document;
+      },
       changed: (key, reading) => {
         const value = this.#verdict(key, reading).document;
         return value && { key, value, pending: reading.pending };
@@ -34,7 +40,9 @@ export class Documents extends Source {
 
   insert(document) {
     const id = document?.id ?? randomHex();
-    return Object.assign(this.#patch(id, document, 'document'), { id });
+    const write = this.#patch(id, document, 'document');
+    this.#note(id);
+    return Object.assign(write, { id });
   }
 
   update(id, patch) {
@@ -42,6 +50,7 @@ export class Documents extends Source {
   }
 
   delete(id) {
+    this.#note(id);
     return this.#access.write({ key: checkKey(id), what: 'delete', form: 'document' });
   }
 
@@ -51,6 +60,7 @@ export class Documents extends Source {
       if (error.code === 'not_available_offline' && this.source.get(id)) return this.source.get(id);
       throw error;
     });
+    this.#note(id, reading.view);
     return this.#shown(id, reading);
   }
 
@@ -91,6 +101,14 @@ export class Documents extends Source {
     return this.#invalid;
   }
 
+  // Remembers the view whose expiries an update keeps, or forgets it.
+  #note(id, view) {
+    const { lifetimes, isComplete } = this.source;
+    lifetimes.delete(id);
+    if (view && !isComplete) lifetimes.set(id, view);
+    if (lifetimes.size > LIFETIMES_MAX) lifetimes.delete(lifetimes.keys().next().value);
+  }
+
   #shown(id, reading) {
     return reading && ((reading.view.length > 0 && this.#verdict(id, reading).document) || null);
   }
@@ -116,7 +134,7 @@ export class Documents extends Source {
     if ((fields?.id ?? key) !== key) throw new ShoalError('bad_request', '`id` cannot change');
     const parts = partsOf(fields, [], form).filter(([, , , path]) => path[0] !== 'id');
     return this.#access.write({ key: checkKey(key), what: 'patch', form, text: parts }, (write) => {
-      if (!form) for (const part of parts) part.push(keptExpiry(this.source.get(key)?.view ?? [], part[3], write.conflict));
+      if (!form) for (const part of parts) part.push(keptExpiry(this.source, key, part[3], write.conflict));
       if (!this.#schema) return;
       // Without the document, only the fields that the patch replaces can be judged.
       const isWhole = form || this.source.isComplete;
@@ -137,11 +155,21 @@ function byKey(query) {
   return { ...query, where: { ...where, [KEY]: id } };
 }
 
+// Returns a view that has only the expiries of a row's `lifetime`.
+const viewOf = ({ expires_at, fields }) => [{
+  type: fields ? 'map' : 'register',
+  value: fields && Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, viewOf(field)])),
+  expiresAt: expires_at ?? undefined,
+}];
+
 // Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a field ends with its document
 // in any case. It gets no date for that, because the document may be prolonged before an offline update arrives.
-function keptExpiry(view, path, conflict) {
-  const end = view.at(-1)?.expiresAt;
-  const field = path.map((_, depth) => at(view, path.slice(0, depth + 1)).at(-1)).find((one) => one?.type === 'register');
+function keptExpiry(rows, key, path, conflict) {
+  const view = (!rows.isComplete && rows.lifetimes.get(key)) || rows.get(key)?.view || [];
+  // A read of a node can be old. A date that has passed would make the update vanish.
+  const shown = (view) => view.findLast((one) => rows.isComplete || !(one.expiresAt <= rows.time));
+  const end = shown(view)?.expiresAt;
+  const field = path.map((_, depth) => shown(at(view, path.slice(0, depth + 1)))).find((one) => one?.type === 'register');
   const kept = field ? field.expiresAt : end;
   return conflict === 'delete_wins' && kept >= end ? undefined : kept;
 }

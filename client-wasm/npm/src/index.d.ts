@@ -415,7 +415,7 @@ export interface Documents<T, In = T> extends Source<T, T> {
    * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values replace it. The schema checks the
    * result, if this browser has the document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails with
    * `not_found` if the document is absent, and has no effect if it is deleted concurrently. Elsewhere it creates an absent document.
-   * The fields keep the lifetime that this tab shows.
+   * The fields keep the lifetime that this tab shows, or has last read with `get` or `find`.
    */
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
   /** Returns a document; `null` if it is absent or invalid. Asks a node if needed, and can then fail with `not_available_offline`. */

@@ -116,6 +116,8 @@ class Rows extends Observable {
   version = 0;
   // Readings that nodes returned for single keys, while the collection was not kept here.
   fetched = new Map();
+  // By key: a view with the expiries that a node has shown last, also in a query (`documents.js`).
+  lifetimes = new Map();
   // Whether the leading tab has reported the collection.
   isTold = false;
   // Whether the whole collection has arrived once. Then a key without a row does not exist.
@@ -134,6 +136,10 @@ class Rows extends Observable {
   constructor(source) {
     super();
     this.source = source;
+  }
+
+  get time() {
+    return this.#rules().time;
   }
 
   get state() {

@@ -59,18 +59,26 @@ test('closing fails if nodes have refused a write, unless its caller knows that'
   }
 });
 
-test('an update keeps the lifetime of each field', async () => {
-  await cluster.run(['put', 'app/visits/a', '{"user":"ada"}', '--document', '--expires-in', '9000']);
-  await cluster.run(['patch', 'app/visits/a', '{"code":"a"}', '--expires-in', '3000']);
-  const visits = await db.documents('app/visits').loaded();
-  const ends = async (...names) => {
-    const { value } = JSON.parse(await cluster.run(['get', 'app/visits/a', '--json']));
-    return names.map((name) => value[name].values[0].expires_at);
-  };
-  const before = await ends('user', 'code', 'user');
-  visits.update('a', { user: 'ben', code: 'b' });
-  await visits.update('a', { code: 'c', added: true }).acked;
-  assert.deepEqual(await ends('user', 'code', 'added'), before);
+test('an update keeps the lifetime of each field, however it was read', async () => {
+  for (const [read, argument] of [['loaded'], ['get', 'a'], ['find']]) {
+    const path = `app/visits:${read}`;
+    await cluster.run(['put', `${path}/a`, '{"user":"ada"}', '--document', '--expires-in', '9000']);
+    await cluster.run(['patch', `${path}/a`, '{"code":"a"}', '--expires-in', '3000']);
+    const visits = db.documents(path, { keep: false });
+    await visits[read](argument);
+    const ends = async (...names) => {
+      const { value } = JSON.parse(await cluster.run(['get', `${path}/a`, '--json']));
+      return names.map((name) => value[name].values[0].expires_at);
+    };
+    const before = await ends('user', 'code', 'user');
+    visits.update('a', { user: 'ben', code: 'b' });
+    await visits.update('a', { code: 'c', added: true }).acked;
+    assert.deepEqual(await ends('user', 'code', 'added'), before, read);
+
+    visits.insert({ id: 'a' });
+    await visits.update('a', { later: true }).acked;
+    assert.deepEqual(await ends('later'), [undefined], read);
+  }
 });
 
 test('concurrent edits of a written number and array all count', async (t) => {
