@@ -126,8 +126,7 @@ class ConfinedServers(Servers):
 
     def is_repaired(self, index):
         """Returns whether a node has caught up, and has compared all partitions with all other replicas since its start."""
-        pending = ("behind_partitions", "repair_partitions_never_clean")
-        return self.request(index, "/readyz") and not any(self.metric(index, name) for name in pending)
+        return self.request(index, "/readyz") and not self.metric(index, "repair_partitions_never_clean")
 
     def is_quiet(self):
         """Returns whether the nodes leave the disk nearly alone for three seconds."""

@@ -125,18 +125,18 @@ tests:
               summary: "nodes of 2 versions run: an upgrade was not finished"
               runbook: docs/runbooks/upgrading.md
 
-  - name: a horizon that waits for one lost node is not reported, and one that waits longer is
+  - name: a horizon that waits over a weekend is not reported, and one that waits longer names its node
     interval: 1m
     input_series:
-      - { series: 'shoal_horizon_late_days{instance="n1"}', values: "4 6" }
+      - { series: 'shoal_horizon_awaited_days{instance="n1",node="n3"}', values: "2x40 3x40" }
     alert_rule_test:
-      - { alertname: ShoalTombstoneGcStalled, eval_time: 0m }
+      - { alertname: ShoalTombstoneGcStalled, eval_time: 40m }
       - alertname: ShoalTombstoneGcStalled
-        eval_time: 1m
+        eval_time: 75m
         exp_alerts:
-          - exp_labels: { severity: ticket }
+          - exp_labels: { severity: ticket, node: n3 }
             exp_annotations:
-              summary: "no tombstone was removed for 6 days; `shoal status` names the nodes that are waited for"
+              summary: "tombstone GC has been stalled for 3 days, and waits for n3: start or repair it, or run `shoal cluster remove n3`"
               runbook: docs/runbooks/away-node.md
 
   - name: a stalled repair is reported when it lasts, and a large collection once for all its replicas
@@ -163,18 +163,18 @@ tests:
               summary: "a collection outgrows its nodes; `shoal status` names it"
               runbook: docs/runbooks/growing.md
 
-  - name: salvage files are reported
+  - name: files that were set aside are reported
     interval: 1m
     input_series:
-      - { series: 'shoal_gc_salvage_bytes{instance="n1"}', values: "0 90" }
+      - { series: 'shoal_set_aside_directories{instance="n1"}', values: "0 1" }
     alert_rule_test:
-      - { alertname: ShoalRowsSalvaged, eval_time: 0m }
-      - alertname: ShoalRowsSalvaged
+      - { alertname: ShoalFilesSetAside, eval_time: 0m }
+      - alertname: ShoalFilesSetAside
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: n1 }
             exp_annotations:
-              summary: "n1 has saved dropped values that may be acknowledged writes"
+              summary: "n1 has set outdated files aside: save what only they have with `shoal store export`, then delete them"
               runbook: docs/runbooks/away-node.md
 
   - name: a quota is reported if it is exceeded for long, and not after one burst

@@ -115,17 +115,18 @@ groups:
           runbook: docs/metrics.md
 
       - alert: ShoalTombstoneGcStalled
-        expr: max(shoal_horizon_late_days) > 5
+        expr: max by (node) (shoal_horizon_awaited_days) > 2
+        for: 30m
         labels: { severity: ticket }
         annotations:
-          summary: "no tombstone was removed for {{ $value }} days; `shoal status` names the nodes that are waited for"
+          summary: "tombstone GC has been stalled for {{ $value }} days, and waits for {{ $labels.node }}: start or repair it, or run `shoal cluster remove {{ $labels.node }}`"
           runbook: docs/runbooks/away-node.md
 
-      - alert: ShoalRowsSalvaged
-        expr: shoal_gc_salvage_bytes > 0
+      - alert: ShoalFilesSetAside
+        expr: shoal_set_aside_directories > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has saved dropped values that may be acknowledged writes"
+          summary: "{{ $labels.instance }} has set outdated files aside: save what only they have with `shoal store export`, then delete them"
           runbook: docs/runbooks/away-node.md
 
       - alert: ShoalIssuerUnreachable

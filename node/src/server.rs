@@ -4,7 +4,8 @@ pub(crate) mod supervisor;
 
 use std::io::Read;
 
-use shoal_server::{Server, allow_all_open_files};
+use shoal_server::config::ServerConfig;
+use shoal_server::{Server, ServerFailure, allow_all_open_files};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
@@ -46,11 +47,27 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     if let Some(network) = config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
         tracing::warn!(%network, "every client counts as a trusted proxy: it may send tokens in plain text, and choose its address");
     }
-    let name = config.name.clone();
     allow_all_open_files();
+    let mut parent_gone = args.until_stdin_closes.then(stdin_closed);
     // Before the server starts, so that no signal is missed.
-    let mut renewal = renewals()?;
     let mut stop = server_stops()?;
+    loop {
+        match serve(config.clone(), &mut stop, &mut parent_gone).await? {
+            Err(ServerFailure::SetAside { is_refilled }) => Server::set_aside(&config, is_refilled)?,
+            ended => return Ok(ended?),
+        }
+        config.from_snapshot = false;
+    }
+}
+
+/// Runs the node until it is stopped, or ends by itself with the inner error.
+async fn serve(
+    config: ServerConfig,
+    stop: &mut impl AsyncFnMut(),
+    parent_gone: &mut Option<oneshot::Receiver<()>>,
+) -> Result<Result<(), ServerFailure>, Failure> {
+    let name = config.name.clone();
+    let mut renewal = renewals()?;
     let (storage, page_cache_bytes_max) = (config.limits.node.storage, config.limits.disk.page_cache_bytes);
     let server = Server::start(config).await?;
     let facts = server.facts();
@@ -77,21 +94,20 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
             }
         }
     };
-    let mut parent_gone = args.until_stdin_closes.then(stdin_closed);
     let ended = server.ended();
     tokio::pin!(ended);
     tokio::select! {
-        ended = &mut ended => return Ok(ended?),
+        ended = &mut ended => return Ok(ended),
         () = stop() => {}
         () = ready => {}
         () = renew => {}
-        () = async { match &mut parent_gone { Some(gone) => { let _ = gone.await; } None => std::future::pending().await } } => {}
+        () = async { match parent_gone.as_mut() { Some(gone) => { let _ = gone.await; } None => std::future::pending().await } } => {}
     }
     tracing::info!(name, "stopping");
     notify(ServiceState::Stops);
     stopper.stop().await;
     tokio::select! {
-        ended = ended => Ok(ended?),
+        ended = ended => ended.map(Ok).map_err(Failure::from),
         // A second signal ends the process without waiting.
         () = stop() => Err(Failure::new(ENDED, "stopped by a second signal before all requests were finished")),
     }

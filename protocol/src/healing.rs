@@ -28,27 +28,19 @@ pub struct GcReport {
     pub today: Day,
     /// The actors that ended by this day are purged.
     pub horizon: Day,
-    /// The members that the next horizon waits for.
+    /// The members and past owners that the next horizon waits for.
     pub awaited: Vec<AwaitedMember>,
-    /// The members that have been away for so long that the horizon moves without them.
-    pub left_out: Vec<NodeId>,
-    /// Partitions that this node must take over from others before it shows their rows.
-    pub behind_partitions: u64,
-    /// Whole days for which this process has not reached a majority of the members.
-    pub isolated_days: u64,
+    /// Whole days for which the next horizon has been due.
+    pub waiting_days: u16,
 }
 
-/// A member that the next horizon waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A member or past owner that the next horizon waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitedMember {
-    /// The member.
-    pub node: NodeId,
-    /// Whole days on which it has not run.
-    pub away_days: u64,
-    /// Days until rounds leave it out; `None` if it runs, or if no round is possible without it.
-    pub left_out_in_days: Option<u64>,
-    /// Whether it cannot be reached and may have the only copy of acknowledged writes. The horizon then waits without a limit.
-    pub is_needed: bool,
+    /// Its name, or its id if the name is not known.
+    pub name: String,
+    /// Whether the reporting node reaches it.
+    pub is_reachable: bool,
 }
 
 /// The state of repair on one node.

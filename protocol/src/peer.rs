@@ -71,7 +71,7 @@ pub struct PeerCall {
     pub view: Option<ViewId>,
     /// The sender's horizon, in a request of repair; otherwise `Day::NONE`. A receiver with another horizon refuses the
     /// request: if only one side has purged a tombstone, deleted values could come back
-    /// (docs/design/tombstone-gc.md#the-horizon).
+    /// (docs/design/tombstone-gc.md#rounds).
     pub horizon: Day,
     /// The request.
     pub request: PeerRequest,
@@ -393,8 +393,6 @@ pub enum ApplyCause {
     Unused,
     /// A client's write that no replica validates; see `Write::is_restore`.
     Restore,
-    /// A fallback delivers a hint. The replica does not merge the content of the actors that have ended by the horizon.
-    Hint,
 }
 
 /// A response of a node.

@@ -147,9 +147,6 @@ pub struct Root {
     pub rows: u64,
     /// Plain bytes of their keys and objects.
     pub bytes: u64,
-    /// Whether the replica has every write of the actors that ended by the horizon. A replica that is behind may take
-    /// over from it (docs/design/tombstone-gc.md#taking-over).
-    pub is_complete: bool,
     /// Whether the replica's node is walking this partition with any peer, or is about to with the requester.
     pub is_walking: bool,
 }
@@ -165,8 +162,6 @@ pub struct TreePage {
     pub is_of_cut: bool,
     /// Whether rows of the page may be missing, because a range is damaged.
     pub is_damaged: bool,
-    /// As in `Root`.
-    pub is_complete: bool,
 }
 
 /// What a page has found.

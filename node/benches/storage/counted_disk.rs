@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use redb::StorageBackend;
 use shoal_server::os::disk::DirectoryDisk;
-use shoal_storage::CellId;
 use shoal_storage::engine::{Disk, FileDoubts, WalMode};
 
 /// The real disk with counters.
@@ -151,8 +150,8 @@ impl Disk for CountedDisk {
         self.disk.remove(name)
     }
 
-    fn cell(&self, cell: CellId) -> io::Result<Self> {
-        Ok(Self { disk: self.disk.cell(cell)?, ..self.clone() })
+    fn directory(&self, name: &str) -> io::Result<Self> {
+        Ok(Self { disk: self.disk.directory(name)?, ..self.clone() })
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

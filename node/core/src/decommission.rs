@@ -26,7 +26,6 @@ use shoal_protocol::time::Instant;
 
 pub(crate) use self::receivers::Receivers;
 use self::returning::Returning;
-use crate::cluster::metadata::Horizon;
 use crate::cluster::ring::Rings;
 use crate::repair::Handoff;
 
@@ -72,7 +71,6 @@ pub(crate) struct DecommissionView<'a> {
     /// Nodes that can be reached.
     pub(crate) alive: &'a BTreeSet<NodeId>,
     pub(crate) handoff: &'a Handoff,
-    pub(crate) horizon: &'a Horizon,
     pub(crate) data: OwnData,
 }
 
@@ -81,11 +79,10 @@ pub(crate) struct DecommissionView<'a> {
 pub(crate) struct OwnData {
     /// Whether this node has all data of its partitions.
     pub(crate) is_synced: bool,
-    /// Whether no partition is behind the horizon.
-    pub(crate) is_in_step: bool,
     /// Whether the stores may contain hints that handoff does not know yet.
     pub(crate) is_searching_hints: bool,
-    /// Whether the owners of a partition that this node gave away may lack some of its data.
+    /// Whether the owners of a partition that this node gave away may lack some of its data, or the node has left and
+    /// tombstone GC still waits for it.
     pub(crate) has_leftovers: bool,
 }
 
@@ -131,11 +128,6 @@ impl Decommission {
     /// Returns whether a peer has to begin its anti-entropy exchange again later.
     pub(crate) fn is_put_off(&self, now: Instant, view: &DecommissionView<'_>, peer: NodeId) -> bool {
         self.returning.put_off(now, view).contains(&peer)
-    }
-
-    /// Returns whether a peer has missed the horizon, and is back only since a short time.
-    pub(crate) fn is_about_to_take_over(&self, now: Instant, view: &DecommissionView<'_>, peer: NodeId) -> bool {
-        self.returning.is_back(now, peer) && !returning::has_settled(view, peer)
     }
 
     /// Passes the hints on if this node is draining or leaving, and updates its description.

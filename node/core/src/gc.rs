@@ -5,58 +5,52 @@
 //! possible:
 //!
 //! - begin the next day (`days`);
-//! - *close* the day before: replicas refuse the actors that ended with it, and their hints are delivered;
-//! - *settle* that day: run anti-entropy on every partition with its other holders in the *round* (`round`,
-//!   `settling`);
-//! - move the *horizon* to a day that all stores of a round have settled;
-//! - follow a new horizon: *take over* the partitions that this store has not settled, then let the stores purge
-//!   (`following`).
+//! - *close* the day before: all writes of the actors that ended with it are on their holders (`closing`);
+//! - *settle* that day: run anti-entropy on every partition with its other holders (`settling`);
+//! - move the *horizon* to a day that all members have settled in one *round* (`round`);
+//! - let the stores purge, or have their files set aside if they have missed that round (`outdated`).
 //!
 //! Source: docs/design/tombstone-gc.md.
 //! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests only what is durable.
 
+mod closing;
 mod days;
-mod following;
 mod input;
+mod outdated;
 mod record;
 mod report;
 mod round;
 mod settling;
 mod view;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::Lsn;
 use shoal_protocol::time::{Day, Instant};
 
+use self::closing::Closing;
+pub(crate) use self::closing::is_closed_to;
 use self::days::Days;
-use self::following::Following;
 pub(crate) use self::input::{Effect, Input};
+use self::outdated::Outdated;
 use self::record::Record;
 pub use self::record::RecordError;
 use self::settling::Settling;
 pub(crate) use self::view::{GcView, StoreReadiness};
-use shoal_storage::CellId;
 use shoal_storage::rules::Rule;
 
-use crate::cluster::metadata::{RoundId, Stability};
-use crate::replica::Unshared;
+use crate::cluster::metadata::Stability;
 
 /// The settings of tombstone GC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GcConfig {
     /// Length of a day, in ms. Only tests make it shorter.
     pub day_ms: usize,
-    /// Days for which the horizon waits for a member that does not run.
-    pub away_days: usize,
 }
 
 impl Default for GcConfig {
-    /// Guess: a machine that fails on a Friday is repaired by Monday.
     fn default() -> Self {
-        Self { day_ms: 86_400_000, away_days: 3 }
+        Self { day_ms: 86_400_000 }
     }
 }
 
@@ -69,10 +63,13 @@ pub(crate) struct TombstoneGc {
     written: (Record, bool),
     days: Days,
     settling: Settling,
-    following: Following,
+    closing: Closing,
+    /// The horizon of the last `Effect::Horizon`.
+    horizon: Day,
+    /// Whether the stores are working on an `Effect::Purge`.
+    is_sweeping: bool,
+    outdated: Option<Outdated>,
     next_at: Instant,
-    /// Since when this process has not reached a majority.
-    isolated_since: Option<Instant>,
 }
 
 impl TombstoneGc {
@@ -81,39 +78,43 @@ impl TombstoneGc {
         let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
         let written = (record.clone(), true);
         record.check_rows(flushed);
-        let (days, settling, following) = Default::default();
-        Ok(Self { config, written, record, days, settling, following, next_at: Instant(0), isolated_since: None })
+        let (days, closing, settling, horizon, is_sweeping) = Default::default();
+        Ok(Self {
+            config,
+            written,
+            record,
+            days,
+            closing,
+            settling,
+            horizon,
+            is_sweeping,
+            outdated: None,
+            next_at: Instant(0),
+        })
     }
 
     /// Handles one input, and appends the effects to `out` in order.
     pub(crate) fn handle(&mut self, view: &GcView<'_>, input: Input, out: &mut Vec<Effect>) {
         let is_step = match input {
             Input::HorizonKnown => {
-                self.following.begin(view, &mut self.record, out);
+                self.follow_horizon(view, out);
                 false
             }
             Input::Changed => true,
-            Input::Listed { cell, partitions } => self.following.listed(cell, partitions, out),
             Input::StoreReopened { cell } => {
                 // The failure may have lost the write of the record.
                 let (record, is_durable) = &self.written;
                 out.extend((cell.is_home() && !is_durable).then(|| Effect::Persist(record.encode())));
-                self.following.interrupt(out);
-                if self.record.check_rows(&view.own.flushed) {
-                    self.following = Following::default();
-                    self.following.begin(view, &mut self.record, out);
-                }
+                self.interrupt(out);
+                self.record.check_rows(&view.own.flushed);
+                self.follow_horizon(view, out);
                 true
             }
-            Input::Equal { partition, with, is_complete } => {
-                let is_taken_over = is_complete && self.following.completed(&mut self.record, partition);
-                self.settling.exchanged(partition, with) | is_taken_over
-            }
-            Input::NoSource(refusal) => self.following.refused(view, refusal, out),
+            Input::Equal { partition, with } => self.settling.exchanged(partition, with),
+            Input::Probed(node) => self.outdated.as_mut().is_some_and(|outdated| outdated.note_current(node)),
             Input::Lost(partitions) => {
                 self.record.lose(|partition| partitions.contains(partition));
-                self.following.interrupt(out);
-                self.settling.give_up();
+                self.interrupt(out);
                 true
             }
             Input::Persisted => {
@@ -131,41 +132,39 @@ impl TombstoneGc {
         self.next_at
     }
 
-    /// Returns whether the rows of a partition may contain values whose removal the other holders have purged.
-    pub(crate) fn is_behind(&self, partition: Partition) -> bool {
-        self.following.is_behind(partition) && !Rule::BehindWaits.is_broken()
+    /// Returns whether the stores may contain values whose tombstones the other nodes have purged. If so, no row may leave them.
+    pub(crate) const fn is_outdated(&self) -> bool {
+        self.outdated.is_some()
     }
 
-    /// Returns whether no partition is behind.
-    pub(crate) fn is_in_step(&self) -> bool {
-        self.following.is_in_step()
-    }
-
-    /// Returns whether the stores are still following a new horizon.
+    /// Returns whether the stores are removing the tombstones of a new horizon.
     pub(crate) const fn is_purging(&self) -> bool {
-        self.following.is_purging()
+        self.is_sweeping
     }
 
-    /// Returns the partitions that have every write of the actors that ended by the horizon.
-    pub(crate) const fn complete(&self) -> &BTreeSet<Partition> {
-        &self.record.complete
+    fn must_purge(&self) -> bool {
+        self.record.swept < self.horizon
     }
 
-    /// Returns the part of a store that must be saved before it is dropped.
-    pub(crate) fn unshared(&self, view: &GcView<'_>, cell: CellId) -> Unshared {
-        let of_cell = |lsns: &[Lsn]| lsns.get(usize::from(cell.0)).copied();
-        let after = |lsns| Lsn(of_cell(lsns).map_or(u64::MAX, |lsn| lsn.0 + 1));
-        let Record { counted, isolated: (from, until), .. } = &self.record;
-        let settled =
-            counted.as_ref().and_then(|counted| Some((counted.day, of_cell(&counted.synced)?))).unwrap_or_default();
-        let attested = self.record.settled.as_ref().filter(|settled| settled.day > view.stability().horizon.day);
-        Unshared {
-            partitions: Arc::clone(&self.following.unshared),
-            settled,
-            has_late_hints: settled.0 < view.stability().horizon.day,
-            isolated: after(from)..after(until),
-            settling: self.settling.day(),
-            attested: attested.map(|settled| (settled.partitions.clone(), settled.day)).unwrap_or_default(),
+    fn follow_horizon(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
+        let horizon = view.stability().horizon.day;
+        if !self.record.follow(view) && !self.is_outdated() && !Rule::OutdatedIsSetAside.is_broken() {
+            tracing::warn!(
+                "this data directory has missed tombstone GC; its files will be set aside (docs/runbooks/away-node.md)"
+            );
+            self.outdated = Some(Outdated::default());
+        }
+        if std::mem::replace(&mut self.horizon, horizon) != horizon {
+            self.is_sweeping = false;
+            out.push(Effect::Horizon(horizon));
+        }
+    }
+
+    /// Has the present step repeated, because a store has failed or a partition has lost rows.
+    fn interrupt(&mut self, out: &mut Vec<Effect>) {
+        (self.closing, self.settling) = Default::default();
+        if std::mem::take(&mut self.is_sweeping) {
+            out.push(Effect::Flush);
         }
     }
 
@@ -173,11 +172,14 @@ impl TombstoneGc {
         let mut news = view.stability().clone();
         self.days.advance(view, self.config, &mut self.record, &mut news);
         report::note_names(view, &mut news);
-        self.isolated_since = (!view.has_majority()).then(|| self.isolated_since.unwrap_or(view.now));
-        if !view.stability().today.is_none() {
+        if let Some(outdated) = &mut self.outdated {
+            outdated.advance(view, out);
+        } else if view.own.is_complete {
             self.record.belongs_to(view.own.incarnation);
-            self.following.advance(view, &mut self.record, out);
+            self.purge(view, out);
             self.take_part(view, &mut news, out);
+        } else {
+            (self.closing, self.settling) = Default::default();
         }
 
         if self.record != self.written.0 && self.written.1 {
@@ -189,40 +191,45 @@ impl TombstoneGc {
         }
 
         let calendar = view.metadata.calendar();
-        let is_busy =
-            !self.is_in_step() || self.record.swept < calendar.horizon || calendar.horizon < calendar.closed();
+        let is_leaving = view.past_owners().any(|node| node == view.me);
+        let is_busy = self.is_outdated() || self.must_purge() || is_leaving || calendar.horizon < calendar.closed();
         let period = (Duration::from_millis(self.config.day_ms as u64) / CHECKS_PER_DAY_MIN).min(IDLE_PERIOD);
         self.next_at = view.now + if is_busy { period.min(BUSY_PERIOD) } else { period };
     }
 
-    /// Closes and settles days, and moves the horizon.
-    fn take_part(&mut self, view: &GcView<'_>, news: &mut Stability, out: &mut Vec<Effect>) {
-        if !view.own.is_proven {
-            return self.settling.give_up();
-        }
-        days::attend(view, news);
-        self.record.note_majority(view.has_majority(), &view.own.synced);
-
-        let round = round::Round::of(view, self.config);
-        let is_ready = self.is_in_step() && self.record.swept == view.stability().horizon.day && view.own.is_complete;
-        if is_ready {
-            self.settling.advance(view, round.as_ref(), &mut self.record, out);
-            self.settling.attest(view, self.durable_settlement(), news);
-        } else {
-            self.settling.give_up();
-        }
-        if let Some(horizon) = round.and_then(|round| round.horizon(view)) {
-            tracing::info!(day = horizon.day.0, stores = horizon.stores.len(), "the horizon moves");
-            for node in view.members().filter(|node| self.config.is_away(view.stability(), *node)) {
-                tracing::warn!(%node, "the horizon moves without a node that is away");
-            }
-            news.horizon = horizon;
+    fn purge(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
+        if self.is_sweeping && view.own.purged == self.horizon {
+            (self.record.swept, self.is_sweeping) = (self.horizon, false);
+        } else if self.must_purge() && !self.is_sweeping {
+            self.is_sweeping = true;
+            let settled = self.record.settled.as_ref().filter(|settled| settled.day >= self.horizon);
+            out.push(Effect::Purge(
+                self.horizon,
+                settled.map(|settled| settled.partitions.clone()).unwrap_or_default(),
+            ));
         }
     }
 
-    fn durable_settlement(&self) -> Option<(Day, RoundId)> {
-        let (record, is_durable) = &self.written;
-        record.settled.as_ref().filter(|_| *is_durable).map(|settled| (settled.day, settled.round))
+    /// Closes and settles days, and moves the horizon.
+    fn take_part(&mut self, view: &GcView<'_>, news: &mut Stability, out: &mut Vec<Effect>) {
+        let round = round::Round::of(view);
+        if self.must_purge() {
+            self.settling = Settling::default();
+        } else {
+            self.settling.advance(view, round.as_ref(), &mut self.record, out);
+            // The round's day must stay the same until the slowest store has settled it.
+            if !self.settling.is_running() {
+                self.closing.advance(view, &mut self.record, news, out);
+            }
+        }
+
+        if let (durable, true) = &self.written {
+            durable.attest(view.me, news);
+        }
+        if let Some(horizon) = round.and_then(|round| round.horizon(view)) {
+            tracing::info!(day = horizon.day.0, "all members have settled a day: the horizon of tombstone GC moves");
+            news.horizon = horizon;
+        }
     }
 }
 

@@ -53,7 +53,7 @@ use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
 use shoal_protocol::id::{Actor, NodeId, RequestId, Tenant};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::{Day, Instant, Now};
 
 pub use self::access::{Caller, Principal};
 use self::cells::Cells;
@@ -480,7 +480,10 @@ impl Node {
 
     /// Creates a request of repair, handoff or an operator. It names no view, so it is served under any.
     fn without_view(&self, left: Duration, request: PeerRequest) -> PeerCall {
-        PeerCall { horizon: self.cluster.metadata.calendar().horizon, ..PeerCall::new(left, None, request) }
+        // The other nodes refuse the rows and hints of an outdated directory by their horizon.
+        let horizon =
+            if self.tombstone_gc.is_outdated() { Day::NONE } else { self.cluster.metadata.calendar().horizon };
+        PeerCall { horizon, ..PeerCall::new(left, None, request) }
     }
 }
 
@@ -493,7 +496,8 @@ fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng
         incarnation,
         formation: FormationConfig {
             expect: config.expect,
-            seeds: config.seeds.clone(),
+            // No first layout is proposed before all seeds have confirmed that they have none.
+            seeds: if config.has_set_aside { vec!["of its earlier cluster".into()] } else { config.seeds.clone() },
             found_alone: config.found_alone,
         },
         join: config.join,
@@ -507,7 +511,7 @@ fn role(zone: String, weight: u32) -> NodeRole {
 }
 
 /// The name of the blob that holds the cluster metadata.
-pub(crate) const METADATA_BLOB: &str = "metadata";
+pub const METADATA_BLOB: &str = "metadata";
 /// The name of the blob for `MetadataEffect::NoteSpreading`.
 const SPREADING_BLOB: &str = "spreading";
 /// Name of the blob with the position of the scrub.

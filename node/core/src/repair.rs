@@ -53,7 +53,7 @@ pub use self::hinted_handoff::effect::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
 };
 pub(crate) use self::hinted_handoff::notices::{HandoffNotice, Notices};
-pub use self::input::{HeldData, NoSource, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
+pub use self::input::{HeldData, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
 pub use self::rate_limit::Moved;
 
 /// Plans and performs anti-entropy exchanges, the scrub, and the restoring of damaged rows.
@@ -134,11 +134,10 @@ impl Repair {
                 self.interrupt_walks(|of| lost.contains(&of) && !Rule::LossesHereEndWalks.is_broken())
             }
             RepairInput::Restart => self.restart(Rule::SettlesByLaterWalks, out),
-            RepairInput::Horizon { horizon, behind } => {
-                (self.states.horizon, self.states.behind, self.states.is_listed) = (horizon, behind, false);
+            RepairInput::Horizon(horizon) => {
+                self.states.horizon = horizon;
                 self.restart(Rule::HorizonsEndWalks, out);
             }
-            RepairInput::Behind(partitions) => (self.states.behind, self.states.is_listed) = (partitions, true),
             RepairInput::Response { request_id, response } => self.on_response(request_id, response, out),
             RepairInput::Ingested { request_id } => self.on_response(request_id, PeerResponse::Same, out),
             RepairInput::Damaged { keys } => self.damaged(keys, out),

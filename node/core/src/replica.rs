@@ -24,7 +24,6 @@ mod oversize;
 mod pages;
 mod refills;
 mod repaired;
-mod salvage;
 mod scheduler;
 mod serving;
 #[cfg(test)]
@@ -50,8 +49,6 @@ use shoal_protocol::time::{Calendar, Hlc, Instant, Now};
 
 pub use self::refills::{DotFloor, RefillsError};
 pub use self::repaired::{RepairCount, Repaired};
-pub use self::salvage::RecordLines;
-pub(crate) use self::salvage::{Salvage, Unshared};
 pub use self::voting::vote;
 
 use self::authors::Authors;
@@ -172,7 +169,6 @@ pub struct Replica<T> {
     amplification: WriteAmplification,
     pub(crate) quantum: Quantum,
     repaired: Repaired,
-    pub(crate) salvage: Salvage,
     pub(crate) quotas: Quotas,
     /// The bytes of read repair that were taken since the disk became full.
     repaired_when_full: usize,
@@ -215,7 +211,6 @@ impl<T: Clone> Replica<T> {
             amplification: WriteAmplification::default(),
             quantum: Quantum::new(),
             repaired: Repaired::default(),
-            salvage: Salvage::default(),
             quotas: Quotas::default(),
             repaired_when_full: 0,
             writes_near_limits: 0,
@@ -452,7 +447,6 @@ impl<T: Clone> Replica<T> {
         }
         self.authors.replace();
         self.writes.window = Default::default();
-        self.salvage.recent.clear();
         let unleased =
             std::mem::take(&mut self.unleased).into_iter().chain(self.writes.take_all()).map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);

@@ -112,8 +112,14 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         }
         Command::Set(args) => (set(&client, &args, None).await?, args.wait.wait),
         Command::Leave(args) => {
-            // Salvage files do not move with the data, and their warning leaves with the node.
-            client.status().await?.warnings.iter().filter(|warning| warning.contains("#salvage-files")).for_each(note);
+            // Files that were set aside do not move with the data, and their warning leaves with the node.
+            client
+                .status()
+                .await?
+                .warnings
+                .iter()
+                .filter(|warning| warning.contains("#files-that-were-set-aside"))
+                .for_each(note);
             let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
             let node = find(&client, &args.node).await?;
             (LayoutChange::Set { node, role, staged: args.stage }, args.wait.wait)

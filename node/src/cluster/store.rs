@@ -1,7 +1,9 @@
 //! `shoal store`: inspects the data directory of a stopped node, with all of its stores, the home store
 //! first.
 
-use std::path::PathBuf;
+mod export;
+
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use shoal_server::StartError;
@@ -23,6 +25,8 @@ pub(crate) enum Command {
     Inspect(Args),
     /// Read and check all data; fail with the first damage.
     Verify(Args),
+    /// Print the records of a keyspace for `shoal import`, also from files that a running node has set aside.
+    Export(export::ExportArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -32,27 +36,41 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
-    let (Command::Inspect(Args { data_dir }) | Command::Verify(Args { data_dir })) = &command;
+    let data_dir = match &command {
+        Command::Inspect(args) | Command::Verify(args) => &args.data_dir,
+        Command::Export(args) => &args.data_dir,
+    };
     let refused = |error| Failure::from(StartError::Store { path: data_dir.clone(), error });
     if !data_dir.is_dir() {
         return Err(Failure::file(data_dir, &std::io::ErrorKind::NotFound.into()));
     }
     let home = DirectoryDisk::open(data_dir).map_err(refused)?;
-    let disks = disks(&home).map_err(refused)?;
-    match command {
+    let disks = disks(&home, data_dir).map_err(refused)?;
+    match &command {
         Command::Inspect(_) => inspect(&disks, out, refused),
         Command::Verify(_) => verify(&disks, out, refused),
+        Command::Export(args) => export::run(args, &disks, out, refused),
     }
 }
 
 /// Returns the directory of each store. If `home` is not the home store's directory but another store's, returns
 /// only that.
-fn disks(home: &DirectoryDisk) -> Result<Vec<DirectoryDisk>, OpenError> {
+fn disks(home: &DirectoryDisk, path: &Path) -> Result<Vec<DirectoryDisk>, OpenError> {
     let CellPlace { cell, count } = StoppedStore::open(home)?.identity.place;
     if !cell.is_home() {
         return Ok(vec![home.clone()]);
     }
-    let disk = |place: CellPlace| if place.cell.is_home() { Ok(home.clone()) } else { directory(home, place.cell) };
+    let disk = |place: CellPlace| {
+        // Each store sets its files aside within its own directory.
+        let set_aside = path.with_file_name(directory_name(place.cell)).join(path.file_name().unwrap_or_default());
+        if place.cell.is_home() {
+            Ok(home.clone())
+        } else if set_aside.is_dir() {
+            DirectoryDisk::open(set_aside)
+        } else {
+            directory(home, place.cell)
+        }
+    };
     CellPlace::all(count).map(disk).collect()
 }
 

@@ -65,8 +65,6 @@ pub enum WalEffect {
         name: String,
         bytes: Bytes,
     },
-    /// Append lines to the salvage file of this name. They are durable before any later `Append` is written.
-    Salvage { name: String, lines: Bytes },
 }
 
 /// Work that writes rows, or needs them unchanged while it runs.
@@ -285,8 +283,8 @@ pub enum StoreDone {
     Repair(RepairEvent),
     /// The free space left on the disk changed.
     Space(DiskSpace),
-    /// The size of all salvage files has changed.
-    Salvage { bytes: u64 },
+    /// The numbers of the directories with files that were set aside have changed.
+    SetAside { numbers: Vec<u8> },
     /// A piece of a memtable is in the rows, or its first part.
     Flushed {
         /// The value in the `Flush`, unless the flush has paused.

@@ -20,7 +20,7 @@ mod meta;
 mod open;
 pub mod read_ahead;
 mod rows;
-mod salvage;
+pub mod set_aside;
 pub mod wal;
 
 use std::any::Any;
@@ -33,7 +33,6 @@ pub use disk::{Disk, WalMode};
 pub use doubts::FileDoubts;
 pub use io_threads::{IoThread, ReadThread, Rest, RowsThread, WalThread};
 pub use open::{Doubt, FEED_BYTES_MIN, META_FILE, OpenError, OpenOptions, check_format};
-pub use salvage::salvage_file;
 
 /// An open store, as its I/O threads.
 #[derive(Debug)]

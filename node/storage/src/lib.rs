@@ -128,7 +128,7 @@ pub struct Store {
     drops: PartitionDrops,
     cuts: Cuts,
     free_space: DiskSpace,
-    salvage_bytes: u64,
+    set_aside: Vec<u8>,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
     persists_count: u64,
@@ -171,7 +171,7 @@ impl Store {
             drops: PartitionDrops::default(),
             cuts: Cuts::default(),
             free_space: DiskSpace::default(),
-            salvage_bytes: 0,
+            set_aside: Vec::new(),
             written: WriteVolume::default(),
             persists_count: 0,
             ingests_count: 0,
@@ -431,7 +431,7 @@ impl Store {
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Held { reads } => out.extend(reads.into_iter().map(ReadEffect::Tree).map(StoreEffect::Reads)),
             StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
-            StoreDone::Salvage { bytes } => self.salvage_bytes = bytes,
+            StoreDone::SetAside { numbers } => self.set_aside = numbers,
             StoreDone::Space(free_space) => self.note_free_space(free_space, out, events),
         }
 
@@ -501,7 +501,7 @@ impl Store {
         self.releases.clear();
         self.reopen_indexes();
         self.free_space = free_space;
-        self.salvage_bytes = 0;
+        self.set_aside.clear();
         out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));
         self.renew_leases(out);
         self.resume_drop(&blobs, out);

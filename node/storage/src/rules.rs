@@ -57,34 +57,20 @@ pub enum Rule {
     ResetsAreExact,
     /// The writes of an actor that has ended are refused.
     ActorsEnd,
-    /// A store closes a day only when it has delivered the hints from before.
+    /// A store closes a day only when it has delivered its hints.
     HintsFirst,
-    /// A store closes a day only when the owners have the partitions that it gave away.
+    /// A day is closed only when past owners have handed their partitions over.
     LeftoversFirst,
-    /// A store repeats the exchanges of a round if a write of its day has arrived during them.
-    SharesLateWrites,
     /// A store settles a day only when it has run anti-entropy on its partitions with the other holders in the round.
     SettlesByAntiEntropy,
-    /// A round has enough holders of every partition.
-    EnoughHolders,
-    /// A store that was not in the round of the horizon shows no row before it has taken over.
-    BehindWaits,
-    /// A store that is behind drops the content of ended actors that a complete holder lacks.
-    TakesOver,
-    /// A store takes over only from a holder that is complete.
-    TakesFromComplete,
+    /// A round has all members, also those that cannot be reached.
+    AllMembersSettle,
+    /// A data directory that has missed a horizon shows no row, and is set aside.
+    OutdatedIsSetAside,
     /// A row stays until the actors that have removed its content have ended.
     RemoversEnd,
-    /// Hints lose the content of the actors that have ended by the horizon.
-    HintsAreSifted,
-    /// Fewer than W members are missing in a round, also of those that hold no partition together.
-    EnoughFallbacks,
-    /// Content that the other holders may never have had is saved before it is dropped.
-    Salvages,
     /// A write is refused if it has a floor on a day that is not over for its replica.
     FloorsAreKnown,
-    /// The exchanges of a take-over do not wait for hinted handoff.
-    TakesOverAtOnce,
     /// The hash of a range covers both of its bounds.
     HashesCoverBounds,
     /// A page covers all of its spans, also by a range that begins before one.
@@ -103,8 +89,6 @@ pub enum Rule {
     PushesAreSynced,
     /// A page says so if one of its ranges fails its check.
     DamageProvesNoAbsence,
-    /// A take-over uses only pages that say that the peer is still complete.
-    SourcesStayComplete,
     /// A walk begins again when this node loses rows of its partition.
     LossesHereEndWalks,
     /// The same for the peer.
@@ -241,22 +225,15 @@ impl Rule {
     ];
 
     /// The rules of tombstone GC.
-    pub const GC: [Self; 15] = [
+    pub const GC: [Self; 8] = [
         Self::ActorsEnd,
         Self::HintsFirst,
         Self::LeftoversFirst,
-        Self::SharesLateWrites,
         Self::SettlesByAntiEntropy,
-        Self::EnoughHolders,
-        Self::BehindWaits,
-        Self::TakesOver,
-        Self::TakesFromComplete,
+        Self::AllMembersSettle,
+        Self::OutdatedIsSetAside,
         Self::RemoversEnd,
-        Self::HintsAreSifted,
-        Self::EnoughFallbacks,
-        Self::Salvages,
         Self::FloorsAreKnown,
-        Self::TakesOverAtOnce,
     ];
     /// The rules of rebalancing and of formation.
     pub const LAYOUTS: [Self; 11] = [

@@ -7,7 +7,6 @@
 //! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors may purge them.
 
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
 
 use crate::causality::{Context, Dot};
 use crate::id::{Actor, KeyspaceId};
@@ -15,7 +14,7 @@ use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::join::{DotStore, Join};
 use crate::object::register::Entry;
-use crate::object::{CONTEXT_RANGE_WEIGHT, Conflict, Object, Totals, merge};
+use crate::object::{CONTEXT_RANGE_WEIGHT, Conflict, Object};
 use crate::time::{Day, WallTime};
 
 /// What becomes of a row when the actors that have ended by some day are purged.
@@ -116,23 +115,10 @@ impl Object {
     }
 
     /// Returns whether the object has live content of an actor that has ended by `day`.
-    #[must_use]
-    pub fn has_ended_content(&self, day: Day) -> bool {
+    fn has_ended_content(&self, day: Day) -> bool {
         let mut has_total = false;
         self.body.each_cell(&mut |actor, cell| has_total |= cell.is_live() && actor.has_ended_by(day));
         has_total || self.body.dots().any(|dot| dot.actor.has_ended_by(day))
-    }
-
-    /// Returns this delta without the content of the actors that have ended by `horizon`. Their removals stay.
-    #[must_use]
-    pub fn sifted(&self, horizon: Day) -> Self {
-        let ended: Context = self.body.dots().filter(|dot| dot.actor.has_ended_by(horizon)).collect();
-        let rest = self.context.minus(&ended);
-        let mut sifted = self.part(&rest, &rest);
-        sifted.change_counters(&Body::default(), &|counter, _| {
-            counter.only(|actor, cell| !actor.has_ended_by(horizon) || !cell.is_live())
-        });
-        sifted
     }
 
     /// Returns the latest day for which this object claims to have all writes, by a floor or a sum. A merge with it can
@@ -142,39 +128,6 @@ impl Object {
         let mut day = self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
         self.body.each_cell(&mut |actor, _| day = actor.summed_days().map_or(day, |(_, through)| day.max(through)));
         day
-    }
-
-    /// Returns the content that `kept` lacks, of the actors that end on one of `days`. The result is for a reader, and must
-    /// not be merged. Under `lww`, it has no value that would lose against one of `kept`. It has the additions to counters
-    /// that `kept` does not list by their actor, although a sum may contain them.
-    #[must_use]
-    pub fn missing_in(&self, kept: &Self, days: &RangeInclusive<Day>, conflict: Conflict) -> Self {
-        let has_ended = |actor: Actor| days.contains(&actor.last_day());
-        let live: Context = kept.body.dots().collect();
-        let dots: Context = self.body.dots().filter(|dot| has_ended(dot.actor) && !live.covers(*dot)).collect();
-        let mut missing = Self::new(dots.clone(), self.part(&dots, &dots).body);
-        if conflict.is_lww() {
-            let losers = merge(&missing, &Self::new(live, kept.body.clone())).lww_losers();
-            missing.merge_into(&Self::of_context(losers));
-        }
-        missing.change_counters(&kept.body, &|counter, kept| {
-            let beyond = |(actor, cell): (Actor, &Cell)| {
-                let Totals { p, n } = kept.cell(actor).totals();
-                (actor, Cell { pr: cell.pr.max(p), nr: cell.nr.max(n), ..*cell })
-            };
-            Counter::from_cells(counter.iter().map(beyond).filter(|(actor, cell)| has_ended(*actor) && cell.is_live()))
-        });
-        missing
-    }
-
-    /// Returns whether a sum of `kept` may contain additions to the counters of this object.
-    #[must_use]
-    pub fn may_be_summed_in(&self, kept: &Self) -> bool {
-        let summed = |counter: &Counter, kept: &Counter| {
-            let sums = kept.sums();
-            counter.only(|actor, _| sums.overlap(actor))
-        };
-        with_counters(&self.body, &kept.body, &summed).has_cells()
     }
 
     /// Removes from a client's copy the content of ended actors that `current`, the response of a read quorum, does not
@@ -238,7 +191,8 @@ impl Object {
     }
 
     /// Returns whether any counter has a sum.
-    pub(super) fn has_sums(&self) -> bool {
+    #[must_use]
+    pub fn has_sums(&self) -> bool {
         let mut has_sum = false;
         self.body.each_cell(&mut |actor, _| has_sum |= actor.summed_days().is_some());
         has_sum
@@ -356,7 +310,7 @@ mod tests {
     use super::*;
     use crate::causality::Dot;
     use crate::object::Value;
-    use crate::object::{Mint, Operation, Patch, View, bind, bind_seen};
+    use crate::object::{Mint, Operation, Patch, Totals, View, bind, bind_seen, merge};
     use crate::time::{Hlc, WallTime};
 
     fn mint(day: u16, total: Option<Totals>) -> Mint {

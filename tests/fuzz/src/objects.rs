@@ -21,7 +21,7 @@ pub fn check(input: &[u8]) -> bool {
     assert_eq!(delta.encode(), sent, "a delta has two encodings");
 
     // The decoder also accepts floors and sums that no purge makes, and the laws do not hold for those.
-    let is_purged = |object: &Object| !object.purged_through().is_none() || object.may_be_summed_in(object);
+    let is_purged = |object: &Object| !object.purged_through().is_none() || object.has_sums();
     if !is_purged(&object) && !is_purged(&delta) {
         assert_eq!(merge(&object, &object), object, "merging is not idempotent");
         assert_eq!(merge(&object, &delta), merge(&delta, &object), "merging is not commutative");

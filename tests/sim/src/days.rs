@@ -15,7 +15,7 @@ use shoal_protocol::client::{QuorumMode, SessionGrant};
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Day, Now};
 
-pub(crate) use self::ledger::{Key, Kind, record_lines};
+pub(crate) use self::ledger::{Key, Kind};
 pub(crate) use self::users::Users;
 use crate::cluster::dice::Dice;
 
@@ -41,9 +41,7 @@ pub(crate) trait Cluster {
 pub(crate) enum Outcome {
     /// Every later read must show the write.
     Acked,
-    /// Fallbacks have stood in, so reads must show the write only at the end.
-    Hinted,
-    /// Fewer acks were asked for than the keyspace has, so the write may end up in a salvage file.
+    /// Fallbacks have stood in, or fewer acks were asked for than the keyspace has. Reads must show the write only at the end.
     Weak,
     /// The session has ended.
     Expired,

@@ -80,7 +80,7 @@ impl Replicas {
         let Side { settings, now, horizon, .. } = self.sides[index];
         self.sides[index] = Side::open(index, disk, settings, &mut self.dice);
         self.sides[index].now = now;
-        self.sides[index].set_horizon(horizon, false);
+        self.sides[index].set_horizon(horizon);
         self.hold(index, false);
 
         // Responses to the earlier process have no connection any more.

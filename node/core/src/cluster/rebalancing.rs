@@ -106,6 +106,11 @@ impl Rebalancing {
         &self.dropped.unsynced_leftovers
     }
 
+    /// Returns whether all leftovers that were found are handed over and deleted.
+    pub(crate) fn has_dropped_leftovers(&self) -> bool {
+        self.dropped.is_empty()
+    }
+
     /// Returns whether this store has all data that a layout assigns to this node, although the layout does
     /// not name it.
     fn has_caught_up(&self, layout: LayoutId) -> bool {

@@ -1,7 +1,7 @@
 //! Chooses the nodes that get this node's hints.
 //!
-//! Invariant: a hint goes to a node other than its target only if the target no longer holds the partition or is away
-//! for days, or if this node is draining or leaving.
+//! Invariant: a hint goes to a node other than its target only if the target no longer holds the partition,
+//! or if this node is draining or leaving.
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Presence;
@@ -20,20 +20,20 @@ impl Decommission {
     /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
     /// it is no longer one of them; or, if this node drains or leaves and cannot reach it, a fallback that keeps the
     /// hints in this node's place. Without such a fallback the reachable holders get them, if there are at least W.
-    /// They also get them if the target `is_away` for so long that the horizon does not wait for it.
+    /// They also get them if the actor of a hint `has_ended`, because the fallback may have closed its day.
     pub(crate) fn receivers(
         &self,
         view: &DecommissionView<'_>,
         target: NodeId,
         partition: Partition,
-        is_away: bool,
+        has_ended: impl FnOnce() -> bool,
     ) -> Receivers {
         let Some(rings) = view.rings else { return Receivers::default() };
         let preference = rings.target().preference(partition);
         if !rings.is_owner(target, partition) {
             return Receivers { nodes: preference.primaries.clone(), hint_for: None };
         }
-        if view.alive.contains(&target) || self.presence(view) == Presence::Stays && !is_away {
+        if view.alive.contains(&target) || self.presence(view) == Presence::Stays {
             return Receivers { nodes: vec![target], hint_for: None };
         }
 
@@ -42,7 +42,7 @@ impl Decommission {
             let member = view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
             view.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
         };
-        if let Some(fallback) = preference.fallbacks.iter().copied().find(stays).filter(|_| !is_away) {
+        if let Some(fallback) = preference.fallbacks.iter().copied().find(stays).filter(|_| !has_ended()) {
             return Receivers { nodes: vec![fallback], hint_for: Some(target) };
         }
 

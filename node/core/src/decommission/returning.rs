@@ -3,7 +3,7 @@
 //! An anti-entropy exchange would find the same keys, and so send them a second time while clients wait. So this node
 //! begins no exchange with such a peer, and puts off the peer's own requests for roots. Source: Dynamo
 //! §4.6, §4.7; docs/decisions/0035.
-//! Invariants: a node that has lost its store or has missed a horizon waits for no handoff, and lets no peer wait, because it
+//! Invariants: a node that has lost its store waits for no handoff, and lets no peer wait, because it
 //! cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of pending handoffs never
 //! ends.
 
@@ -13,7 +13,6 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::{DecommissionView, Effect};
 
@@ -53,24 +52,13 @@ impl Returning {
     pub(super) fn put_off(&self, now: Instant, view: &DecommissionView<'_>) -> BTreeSet<NodeId> {
         let is_settled = view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
         let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
-        let are_in_step =
-            |node: &NodeId| view.data.is_in_step && has_settled(view, *node) || Rule::TakesOverAtOnce.is_broken();
-        view.handoff
-            .pending_handoff_targets()
-            .into_iter()
-            .filter(|node| is_settled && is_back(node) && are_in_step(node))
-            .collect()
+        view.handoff.pending_handoff_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
     }
 
     /// Returns whether a peer came back so recently that it may still be getting pending handoffs, or is still away.
-    pub(super) fn is_back(&self, now: Instant, node: NodeId) -> bool {
+    fn is_back(&self, now: Instant, node: NodeId) -> bool {
         self.returned_at.get(&node).is_none_or(|at| now < *at + PUT_OFF_MAX)
     }
-}
-
-/// Returns whether a node was in the round of the horizon.
-pub(super) fn has_settled(view: &DecommissionView<'_>, node: NodeId) -> bool {
-    view.horizon.last_rounds.get(&node).map(|(day, _)| *day).unwrap_or_default() == view.horizon.day
 }
 
 /// Longest time for which a peer is put off. Guess: enough to deliver some hundred thousand objects.

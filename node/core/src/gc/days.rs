@@ -1,4 +1,4 @@
-//! The calendar of tombstone GC: begins the first day and each later one, and notes which members run on a day.
+//! The calendar of tombstone GC: begins the first day and each later one.
 //!
 //! Shape: a day begins when the trusted date changes, or when a majority has known the present day for the length of a day, with or
 //! without restarts. So the calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first
@@ -37,10 +37,6 @@ impl Days {
         let is_due = if today.is_none() { has_lasted && news.noted.is_some() } else { has_lasted || date > today };
         if is_due && today < Day::LAST {
             news.today = tomorrow.max(date).max(news.formed_on.plus(1));
-            // No member was away on the days on which the cluster did not run.
-            let skipped = news.today.0 - tomorrow.0;
-            let seen = news.members.values_mut().map(|member| &mut member.seen).filter(|seen| !seen.is_none());
-            seen.for_each(|seen| *seen = seen.plus(skipped));
         }
     }
 
@@ -74,18 +70,6 @@ impl GcConfig {
         let days = today.0.saturating_sub(Day::of(wall).0);
         (days > AHEAD_DAYS_MAX && self.day_ms as u64 >= WallTime::DAY_MS).then_some(days)
     }
-}
-
-/// Notes in `news` that this node runs today. The days of a new member count from today.
-pub(super) fn attend(view: &GcView<'_>, news: &mut Stability) {
-    for node in view.members().filter(|node| *node == view.me || view.progress(*node).seen.is_none()) {
-        news.members.entry(node).or_default().seen = news.today;
-    }
-}
-
-/// Returns for how many whole days a member has not run.
-pub(super) fn days_away(stability: &Stability, seen: Day) -> usize {
-    if seen.is_none() { 0 } else { stability.today.0.saturating_sub(seen.0).saturating_sub(1).into() }
 }
 
 /// The latest date that the calendar jumps to, in 2049. A clock that is far ahead must leave days for the years to come.

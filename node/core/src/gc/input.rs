@@ -8,7 +8,6 @@ use shoal_protocol::time::Day;
 use shoal_storage::CellId;
 
 use crate::cluster::metadata::Stability;
-use crate::repair::NoSource;
 
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -16,23 +15,12 @@ pub(crate) enum Input {
     HorizonKnown,
     /// The cluster metadata has changed, or time has passed.
     Changed,
-    /// The response to `List`.
-    Listed {
-        cell: CellId,
-        partitions: BTreeSet<Partition>,
-    },
     /// A store works again after a failure. It has dropped its pending work.
-    StoreReopened {
-        cell: CellId,
-    },
-    /// An anti-entropy exchange has made a partition equal here and at a peer. `is_complete`: the peer had every write
-    /// of the actors that ended by the horizon.
-    Equal {
-        partition: Partition,
-        with: NodeId,
-        is_complete: bool,
-    },
-    NoSource(NoSource),
+    StoreReopened { cell: CellId },
+    /// An anti-entropy exchange has made a partition equal here and at a peer.
+    Equal { partition: Partition, with: NodeId },
+    /// A node has served a `Probe`.
+    Probed(NodeId),
     /// These partitions have lost rows, or are given away.
     Lost(BTreeSet<Partition>),
     /// The last `Persist` is durable.
@@ -45,19 +33,20 @@ pub(crate) enum Effect {
     Attest(Box<Stability>),
     /// Store the record in the home store. Result: `Persisted`.
     Persist(Bytes),
-    /// The horizon has moved: repair and handoff must drop all that they have read, and stores must flush. These
-    /// partitions are behind it.
-    Horizon(Day, BTreeSet<Partition>),
-    /// Tell repair the partitions that are behind.
-    Behind(BTreeSet<Partition>),
-    /// List the partitions that have rows in a store. Result: `Listed`.
-    List(CellId),
+    /// The horizon has moved: repair and handoff must drop all that they have read, and stores must flush.
+    Horizon(Day),
+    /// Look for rows of partitions that this node gave away. Meanwhile `has_leftovers` holds.
+    SearchLeftovers,
     /// End the running anti-entropy exchanges, so that every later result is from one that begins now.
     RestartAntiEntropy,
-    /// Run anti-entropy on these partitions with each peer soon. Results: `Equal`, `NoSource`.
+    /// Run anti-entropy on these partitions with each peer soon. Result: `Equal`.
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
     /// Let the stores purge the actors that have ended by the horizon, in these partitions.
     Purge(Day, BTreeSet<Partition>),
-    /// End the work of the last `Purge`.
-    StopPurging,
+    /// Let the stores flush. That ends the work of the last `Purge`.
+    Flush,
+    /// Send a node a request of repair under the present horizon. Result: `Probed`, unless it is refused.
+    Probe(NodeId),
+    /// See `node::Effect::SetAside`.
+    SetAside { is_refilled: bool },
 }

@@ -8,30 +8,27 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
-use shoal_protocol::id::{Actor, Lsn, Partition};
+use shoal_protocol::id::{Actor, Lsn, NodeId, Partition};
 use shoal_protocol::time::{Day, WallTime};
 
-use crate::cluster::metadata::RoundId;
+use super::GcView;
+use crate::cluster::metadata::{RoundId, Stability};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The incarnation that `complete` and `settled` speak of.
+    /// The incarnation that `settled` speaks of.
     store: Option<Actor>,
-    /// The latest horizon at which no partition was behind.
-    pub(super) in_step: Day,
+    /// The latest horizon that the directory has followed; `None` until it knows a layout, and so can take rows.
+    followed: Option<Day>,
+    /// The revision of a role without partitions, under which the directory was empty.
+    pub(super) emptied: Option<u32>,
     /// The latest horizon at which the rows have been purged.
     pub(super) swept: Day,
-    /// The partitions that have every write of the actors that ended by the horizon.
-    pub(super) complete: BTreeSet<Partition>,
     pub(super) settled: Option<Settlement>,
-    /// How far the rows of each store went when `in_step` or `swept` last changed.
-    pub(super) flushed: Vec<Lsn>,
+    /// How far the rows of each store went in the round that led to `followed`.
+    flushed: Vec<Lsn>,
     /// The present day, and since when this node has known it.
     pub(super) known: Option<(Day, WallTime)>,
-    /// The last settlement that has led to the horizon. The complete holders have had all that it covers.
-    pub(super) counted: Option<Settlement>,
-    /// The last lsn of each store when the node last lost its majority, and when it had one again (empty until then).
-    pub(super) isolated: (Vec<Lsn>, Vec<Lsn>),
 }
 
 /// The latest day that this store has settled.
@@ -41,8 +38,8 @@ pub(super) struct Settlement {
     pub(super) round: RoundId,
     /// The partitions that were checked by anti-entropy, and have lost nothing since.
     pub(super) partitions: BTreeSet<Partition>,
-    /// How far each store was synced when these exchanges began.
-    pub(super) synced: Vec<Lsn>,
+    /// How far the rows of each store went when they had all that these exchanges brought.
+    pub(super) flushed: Vec<Lsn>,
 }
 
 /// The record of tombstone GC is damaged, or a newer version wrote it.
@@ -72,33 +69,50 @@ impl Record {
         }
     }
 
-    /// Takes how far the rows of each store go after it was opened. If they are older than this record, it says nothing about them.
-    /// Returns whether they are.
-    pub(super) fn check_rows(&mut self, flushed: &[Lsn]) -> bool {
-        let is_older = flushed.iter().zip(&self.flushed).any(|(found, noted)| found < noted);
-        if is_older {
-            tracing::warn!("the rows of a store are older than the rest of this data directory");
-            *self = Self::default();
+    /// Follows the horizon. Returns false if the directory is outdated: it may have had rows before the horizon's round, and
+    /// has not settled that day.
+    pub(super) fn follow(&mut self, view: &GcView<'_>) -> bool {
+        let (Some(rings), horizon) = (view.rings, &view.stability().horizon) else { return true };
+        if self.followed >= Some(horizon.day) {
+            return true;
         }
-        is_older
+        if self.followed.is_none() {
+            self.emptied = view.revision().filter(|_| !rings.lists(view.me));
+        } else if let Some(settled) = self.settled.as_ref().filter(|settled| settled.day >= horizon.day) {
+            self.flushed.clone_from(&settled.flushed);
+        } else if horizon.revisions.get(&view.me).copied() > self.emptied {
+            // A node that has joined since the round has no role in it, or the one under which it was empty.
+            return false;
+        }
+        self.followed = Some(horizon.day);
+        true
+    }
+
+    /// Takes how far the rows of each store go after it was opened, and forgets the rounds that they lack.
+    pub(super) fn check_rows(&mut self, flushed: &[Lsn]) {
+        let is_older = |noted: &[Lsn]| flushed.iter().zip(noted).any(|(found, noted)| found < noted);
+        self.settled.take_if(|settled| is_older(&settled.flushed));
+        if is_older(&self.flushed) {
+            tracing::warn!("the rows of a store are older than the rest of this data directory");
+            *self = Self { followed: Some(Day::NONE), ..Self::default() };
+        }
+    }
+
+    /// Notes in `news` what this node has settled or handed over. The record must be durable.
+    pub(super) fn attest(&self, me: NodeId, news: &mut Stability) {
+        if let Some(settled) = &self.settled {
+            let own = news.members.entry(me).or_default();
+            own.settled = own.settled.max(Some((settled.day, settled.round)));
+        }
+        if let Some(revision) = self.emptied {
+            news.release(me, revision);
+        }
     }
 
     /// Notes that the partitions which `is_lost` selects may lack writes.
     pub(super) fn lose(&mut self, is_lost: impl Fn(&Partition) -> bool) {
-        self.complete.retain(|partition| !is_lost(partition));
         if let Some(settled) = &mut self.settled {
             settled.partitions.retain(|partition| !is_lost(partition));
-        }
-    }
-
-    /// Notes whether the node reaches a majority while its stores are at these lsns.
-    pub(super) fn note_majority(&mut self, has_majority: bool, synced: &[Lsn]) {
-        let (from, until) = &mut self.isolated;
-        let is_isolated = !from.is_empty() && until.is_empty();
-        if is_isolated && has_majority {
-            *until = synced.to_vec();
-        } else if !is_isolated && !has_majority {
-            self.isolated = (synced.to_vec(), Vec::new());
         }
     }
 
@@ -115,10 +129,16 @@ mod tests {
 
     #[test]
     fn a_record_does_not_count_for_a_store_that_was_restored_from_an_older_copy() {
-        let mut record = Record { in_step: Day(9), swept: Day(9), flushed: vec![Lsn(5), Lsn(7)], ..Record::default() };
-        record.check_rows(&[Lsn(6), Lsn(7)]);
-        assert_eq!(record.in_step, Day(9));
-        record.check_rows(&[Lsn(60), Lsn(6)]);
-        assert_eq!((record.in_step, record.swept), (Day::NONE, Day::NONE));
+        let settled = Some(Settlement {
+            day: Day(10),
+            round: RoundId(1),
+            partitions: BTreeSet::new(),
+            flushed: vec![Lsn(5), Lsn(9)],
+        });
+        let mut record = Record { followed: Some(Day(9)), flushed: vec![Lsn(5), Lsn(7)], settled, ..Record::default() };
+        for (lsn, followed, settled) in [(9, Day(9), Day(10)), (7, Day(9), Day::NONE), (6, Day::NONE, Day::NONE)] {
+            record.check_rows(&[Lsn(60), Lsn(lsn)]);
+            assert_eq!((record.followed, record.settled_day()), (Some(followed), settled));
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_gossip::Gossip;
 use shoal_protocol::id::{Actor, Lsn, NodeId};
+use shoal_protocol::layout::Layout;
 use shoal_protocol::time::{Day, Instant, WallTime};
 
 use crate::cluster::metadata::{ClusterMetadata, MemberProgress, Stability};
@@ -31,25 +32,17 @@ pub(crate) struct GcView<'a> {
 pub(crate) struct StoreReadiness {
     /// The durable incarnation of the home store.
     pub(crate) incarnation: Actor,
-    pub(crate) cells_count: u8,
-    /// Whether other nodes have confirmed that the data directory is not an outdated copy.
-    pub(crate) is_proven: bool,
-    /// Whether the node is not catching up, all its stores serve, and it knows all its hints.
+    /// Whether the data directory is confirmed, the node is not catching up, all its stores serve, and it knows all its hints.
     pub(crate) is_complete: bool,
-    /// Whether everything from before the last `Effect::Horizon` or `Effect::Purge` is in the rows.
+    /// Whether everything from before the last `Effect::Flush` is in the rows.
     pub(crate) is_flushed: bool,
     /// How far the rows of each store go.
     pub(crate) flushed: Vec<Lsn>,
-    /// How far each store is synced.
-    pub(crate) synced: Vec<Lsn>,
     /// The horizon of the last `Effect::Purge` that all stores have finished.
     pub(crate) purged: Day,
-    /// When the oldest hint that is not delivered yet was stored.
-    pub(crate) oldest_hint: Option<Instant>,
-    /// Whether the node may have rows of partitions that it gave away, which their owners lack.
+    pub(crate) has_hints: bool,
+    /// Whether the node may have rows of partitions that it gave away.
     pub(crate) has_leftovers: bool,
-    /// The writes that repair has brought after the stores had begun to settle their day.
-    pub(crate) late_count: u64,
 }
 
 impl GcView<'_> {
@@ -62,24 +55,36 @@ impl GcView<'_> {
         self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied()
     }
 
-    pub(super) fn reaches(&self, node: NodeId) -> bool {
-        node == self.me || self.alive.contains(&node)
+    /// Returns the nodes that have left, and that the horizon still waits for.
+    pub(super) fn past_owners(&self) -> impl Iterator<Item = NodeId> {
+        self.metadata.target().into_iter().flat_map(move |layout| self.stability().past_owners(layout))
     }
 
-    /// Returns whether this node reaches most members, or the cluster has none yet.
-    pub(super) fn has_majority(&self) -> bool {
-        let reached_count = self.members().filter(|node| self.reaches(*node)).count();
-        self.metadata.target().is_none_or(|layout| reached_count >= layout.majority())
+    /// Returns the layout, unless it is changing.
+    pub(super) fn only_layout(&self) -> Option<&Layout> {
+        self.rings.filter(|rings| rings.older().is_empty()).map(|rings| rings.target().layout())
+    }
+
+    /// Returns the revision of this node's role; `None` if it has never joined.
+    pub(super) fn revision(&self) -> Option<u32> {
+        Some(self.metadata.target()?.intent().nodes.get(&self.me)?.revision)
+    }
+
+    pub(super) fn reaches(&self, node: NodeId) -> bool {
+        node == self.me || self.alive.contains(&node)
     }
 
     pub(super) fn progress(&self, node: NodeId) -> MemberProgress {
         self.stability().members.get(&node).copied().unwrap_or_default()
     }
 
-    /// Returns the latest day that the newest store of a node has closed.
+    /// Returns the latest day that the newest store of a node has closed under the target layout.
     pub(super) fn closed_by(&self, node: NodeId) -> Day {
         let closed = self.progress(node).closed;
         let is_newest = |store| self.metadata.state().incarnation(node) == Some(store);
-        closed.filter(|(_, store)| is_newest(*store)).map_or(Day::NONE, |(day, _)| day)
+        let target = self.metadata.target().map(Layout::id);
+        closed
+            .filter(|(_, store, layout)| is_newest(*store) && Some(*layout) == target)
+            .map_or(Day::NONE, |(day, ..)| day)
     }
 }

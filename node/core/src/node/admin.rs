@@ -85,6 +85,7 @@ impl Node {
             }
             IntentCommand::SetQuota { .. } => |node| ClientResponse::Quotas(node.cluster.quotas.report()),
             IntentCommand::Set { .. }
+            | IntentCommand::Remove(_)
             | IntentCommand::Commit
             | IntentCommand::Index(_)
             | IntentCommand::GiveUp { .. }

@@ -35,6 +35,8 @@ pub(super) enum Owner {
     Proposer,
     /// Storage quotas. A request has the number of its round.
     Quotas,
+    /// The probes of an outdated node, which are repeated.
+    Gc,
 }
 
 /// The id of a request to another node.
@@ -101,6 +103,7 @@ impl Node {
                 self.run_operator(now, report::Input::Response { from, number, response: received.response }, out)
             }
             Owner::Quotas => self.on_usage_response(now.instant, from, number, &received.response),
+            Owner::Gc => self.on_probe_response(now, &received, out),
             Owner::Handoff => self.on_handoff_response(now, received, out),
             // The workers take the responses for their coordinators and proposers.
             Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
@@ -126,14 +129,14 @@ impl Node {
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
                 // The leases were told above, and the response to a drain is ignored. Quotas look at their next tick.
-                Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain | Owner::Quotas => {}
+                Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain | Owner::Quotas | Owner::Gc => {}
             }
         }
     }
 }
 
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
-const OWNERS: [Owner; 12] = [
+const OWNERS: [Owner; 13] = [
     Owner::Metadata,
     Owner::Leases,
     Owner::DuplicateClaims,
@@ -144,6 +147,7 @@ const OWNERS: [Owner; 12] = [
     Owner::Coordinator,
     Owner::Proposer,
     Owner::Drain,
+    Owner::Gc,
     Owner::Quotas,
     Owner::Handoff,
 ];

@@ -214,8 +214,6 @@ impl Cells {
             largest: self.replicas().flat_map(|cell| cell.store().row_stats().largest.iter().cloned()).collect(),
             purged: Amount::default(),
             indexes: IndexStats::default(),
-            salvaged_count: self.replicas().map(|cell| cell.salvage.rows_count).sum(),
-            salvage_bytes: self.replicas().map(|cell| cell.store().salvage_bytes()).sum(),
             files_count: self.replicas().map(|cell| cell.store().row_stats().files_count).sum(),
             files_bytes: self.replicas().map(|cell| cell.store().row_stats().files_bytes).sum(),
             reclaimable_bytes: self.replicas().map(|cell| cell.store().row_stats().reclaimable_bytes).sum(),

@@ -9,7 +9,6 @@ use shoal_storage::StoreBudget;
 use crate::cluster::metadata::JoinMode;
 use crate::gc::GcConfig;
 use crate::repair::{HandoffLimits, RepairConfig};
-use crate::replica::RecordLines;
 
 /// The identity of a node and its settings.
 #[derive(Clone, Debug)]
@@ -44,8 +43,8 @@ pub struct NodeConfig {
     pub allocations: Option<fn() -> u64>,
     /// The path of the data directory, for messages to operators.
     pub data_dir: String,
-    /// The format of salvage files.
-    pub record_lines: RecordLines,
+    /// Whether files of this directory were set aside. The node then has a cluster, and must not found another one.
+    pub has_set_aside: bool,
     pub limits: NodeLimits,
 }
 

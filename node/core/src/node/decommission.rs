@@ -67,11 +67,7 @@ impl Node {
             return false;
         }
         self.notify_decommission(cx, decommission::Input::RootsRequested(from));
-        let (now, view) = (cx.now.instant, self.decommission_view());
-        // The peer may be the only node that knows this directory to be an old copy. It would drop what the copy lacks.
-        let is_unconfirmed =
-            self.decommission.is_about_to_take_over(now, &view, from) && !self.leases.is_confirmed_by(from);
-        is_unconfirmed || self.decommission.is_put_off(now, &view, from)
+        self.decommission.is_put_off(cx.now.instant, &self.decommission_view(), from)
     }
 
     pub(super) fn presence(&self) -> Presence {
@@ -83,11 +79,14 @@ impl Node {
     }
 
     fn own_data(&self) -> OwnData {
+        let (me, stability) = (self.config.node, self.cluster.metadata.state().stability());
+        let left = self.cluster.rings.as_ref().filter(|rings| !rings.lists(me));
+        let is_awaited =
+            left.is_some_and(|rings| stability.past_owners(rings.target().layout()).any(|node| node == me));
         OwnData {
             is_synced: self.is_synced(),
-            is_in_step: self.tombstone_gc.is_in_step(),
             is_searching_hints: self.repairs.handoff_calls.is_searching(),
-            has_leftovers: self.has_leftovers(),
+            has_leftovers: self.has_leftovers() || is_awaited,
         }
     }
 }
@@ -100,7 +99,6 @@ fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data
         gossip: &cluster.peers.gossip,
         alive: &cluster.peers.alive,
         handoff,
-        horizon: &cluster.metadata.state().stability().horizon,
         data,
     }
 }

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse};
+use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::engine::cells::directory_name;
-use shoal_storage::engine::salvage_file;
+use shoal_storage::engine::set_aside;
 use shoal_storage::{CellId, PersistId, Store, StoreEffect};
 
+use super::calls::{Owner, ReceivedResponse};
 use super::cluster::ClusterState;
 use super::rebalancing::ListedFor;
 use super::work::StepContext;
@@ -32,9 +36,6 @@ impl Node {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, cx.now.instant, self.own_stores());
         self.tombstone_gc.handle(&view, input, &mut effects);
-        for (cell, replica) in self.cells.iter_mut() {
-            replica.salvage.unshared = self.tombstone_gc.unshared(&view, cell);
-        }
         effects.into_iter().for_each(|effect| self.perform_gc(cx, effect));
     }
 
@@ -44,38 +45,41 @@ impl Node {
             gc::Effect::Persist(record) => {
                 self.routing.record_write = Some(self.cells.persist(GC_BLOB, record, cx.out));
             }
-            gc::Effect::Horizon(horizon, behind) => {
+            gc::Effect::Horizon(horizon) => {
                 self.each_store(cx, Store::set_barrier);
                 self.repairs.handoff.restart(cx.now.instant);
-                self.notify_repair(cx, RepairInput::Horizon { horizon, behind });
+                self.notify_repair(cx, RepairInput::Horizon(horizon));
             }
-            gc::Effect::Behind(partitions) => self.notify_repair(cx, RepairInput::Behind(partitions)),
-            gc::Effect::List(cell) => self.list_partitions_of(cell, ListedFor::Gc, cx.out),
+            gc::Effect::SearchLeftovers => self.list_partitions(cx, ListedFor::Gc),
             gc::Effect::RestartAntiEntropy => self.notify_repair(cx, RepairInput::Restart),
             gc::Effect::AntiEntropy(wanted) => self.notify_repair(cx, RepairInput::AntiEntropy(wanted)),
             gc::Effect::Purge(horizon, partitions) => {
                 let partitions = Arc::new(partitions);
                 self.each_store(cx, |store, effects| store.purge(horizon, Arc::clone(&partitions), effects));
             }
-            gc::Effect::StopPurging => self.each_store(cx, Store::set_barrier),
+            gc::Effect::Flush => self.each_store(cx, Store::set_barrier),
+            gc::Effect::Probe(to) => {
+                let call =
+                    PeerCall::new(PROBE_TIMEOUT, None, PeerRequest::Repair(RepairRequest::Sizes { flushes: false }));
+                let call = PeerCall { horizon: self.cluster.metadata.calendar().horizon, ..call };
+                cx.out.push(Effect::Call { to, request: self.routing.calls.fresh(Owner::Gc), call });
+            }
+            gc::Effect::SetAside { is_refilled } => cx.out.push(Effect::SetAside { is_refilled }),
         }
     }
 
     /// Handles the sizes of a store's partitions, which tombstone GC has asked for.
-    pub(super) fn listed_at_horizon(
-        &mut self,
-        cx: &mut StepContext<'_>,
-        cell: CellId,
-        sizes: &BTreeMap<Partition, Amount>,
-    ) {
-        let rings = self.cluster.rings.as_ref();
-        let is_kept = |partition| rings.is_none_or(|rings| rings.is_owner(self.config.node, partition));
-        // A partition that was given away keeps its counts. It has rows only if a merge of repair came after the drop.
-        let filled = sizes.iter().filter(|(partition, size)| size.keys > 0 || is_kept(**partition));
-        let partitions: BTreeSet<Partition> = filled.map(|(partition, _)| *partition).collect();
+    pub(super) fn listed_for_gc(&mut self, cx: &mut StepContext<'_>, sizes: &BTreeMap<Partition, Amount>) {
+        // A partition that was dropped keeps its counts.
+        let filled = sizes.iter().filter(|(_, size)| size.keys > 0).map(|(partition, _)| *partition);
+        self.notify_rebalancing(cx, rebalancing::Input::Listed(filled.collect()));
+        self.notify_gc(cx, gc::Input::Changed);
+    }
 
-        self.notify_rebalancing(cx, rebalancing::Input::Listed(partitions.clone()));
-        self.notify_gc(cx, gc::Input::Listed { cell, partitions });
+    pub(super) fn on_probe_response(&mut self, now: Now, received: &ReceivedResponse, out: &mut Vec<Effect>) {
+        if matches!(received.response, PeerResponse::Repair(_)) {
+            self.run_gc(now, gc::Input::Probed(received.from), out);
+        }
     }
 
     /// Handles a blob that has become durable, if it is the record.
@@ -85,30 +89,25 @@ impl Node {
         }
     }
 
-    /// Returns whether a member has not run for so long that the horizon does not wait for it.
-    pub(super) fn is_away(&self, node: NodeId) -> bool {
-        self.config.limits.tombstone_gc.is_away(self.cluster.metadata.state().stability(), node)
-    }
-
     pub(super) fn gc_report(&self, now: Instant) -> GcReport {
-        self.tombstone_gc.report(&view_of(self.config.node, &self.cluster, now, self.own_stores()))
+        view_of(self.config.node, &self.cluster, now, self.own_stores()).report()
     }
 
     pub(super) fn missing_sources(&self, now: Instant) -> BTreeSet<(NodeId, NodeId)> {
         view_of(self.config.node, &self.cluster, now, self.own_stores()).missing_sources()
     }
 
-    /// Returns the paths of the salvage files. They have wildcards, because not every client may know all keyspaces.
-    pub(super) fn salvage_paths(&self) -> Vec<String> {
-        let path = |cell: CellId| {
+    /// Returns the paths of the directories with files that were set aside.
+    pub(super) fn set_aside_paths(&self) -> Vec<String> {
+        let path = |cell: CellId, number: u8| {
             let inner = if cell.is_home() { String::new() } else { directory_name(cell) + "/" };
-            format!("{}/{inner}{}", self.config.data_dir, salvage_file("*"))
+            format!("{}/{inner}{}", self.config.data_dir, set_aside::name(number))
         };
-        self.cells
-            .iter()
-            .filter(|(_, replica)| replica.store().salvage_bytes() > 0)
-            .map(|(cell, _)| path(cell))
-            .collect()
+        let mut paths = Vec::new();
+        for (cell, replica) in self.cells.iter() {
+            paths.extend(replica.store().set_aside().iter().map(|number| path(cell, *number)));
+        }
+        paths
     }
 
     fn each_store(&mut self, cx: &mut StepContext<'_>, run: impl Fn(&mut Store, &mut Vec<StoreEffect>)) {
@@ -126,17 +125,12 @@ impl Node {
         let has_all = self.is_synced() && self.rebalancing.lost_votes().nodes.is_empty();
         StoreReadiness {
             incarnation: self.cells.incarnation(),
-            cells_count: self.cells.count(),
-            is_proven: self.leases.is_proven(),
             is_complete: self.leases.is_proven() && has_all && stores().all(Store::is_serving) && knows_hints,
-            // A partition that is being dropped would count as behind, and be taken over.
-            is_flushed: stores().all(|store| store.is_past_barrier() && store.dropping().next().is_none()),
+            is_flushed: stores().all(Store::is_past_barrier),
             flushed: stores().map(Store::flushed_through).collect(),
-            synced: stores().map(Store::synced).collect(),
             purged: stores().map(Store::purged).min().unwrap_or_default(),
-            oldest_hint: self.repairs.handoff.pending_hints().1,
-            has_leftovers: self.has_leftovers(),
-            late_count: self.cells.iter().map(|(_, replica)| replica.salvage.late_count).sum(),
+            has_hints: !self.repairs.handoff.has_no_hints(),
+            has_leftovers: !self.routing.lists.is_empty() || !self.rebalancing.has_dropped_leftovers(),
         }
     }
 }
@@ -158,5 +152,7 @@ fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness
     }
 }
 
+/// Time for the response to a probe, which reads one row of each partition.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of the blob that holds the record of tombstone GC.
 pub(super) const GC_BLOB: &str = "gc";

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::member::Presence;
-use shoal_protocol::object::Digest;
+use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
@@ -129,7 +129,7 @@ impl Node {
         if !self.leases.is_proven() {
             return Err(Refusal::NotSynced);
         }
-        if self.presence() != Presence::Stays {
+        if self.presence() != Presence::Stays || self.tombstone_gc.is_outdated() {
             return Err(Refusal::NotReplica);
         }
 
@@ -265,9 +265,9 @@ impl Node {
         self.leave_to_repair(now, out);
         let mut reachable = self.cluster.peers.alive.clone();
         if let Some(rings) = &self.cluster.rings {
-            // A node that is in no layout, or away for days, may not return for its hints. Counting it as reachable
+            // A node that is in no layout may not return for its hints. Counting it as reachable
             // starts their delivery, and they go to the present holders.
-            let is_gone = |node: &NodeId| !rings.lists(*node) || self.is_away(*node);
+            let is_gone = |node: &NodeId| !rings.lists(*node);
             reachable.extend(self.repairs.handoff.hint_targets().into_iter().filter(is_gone));
         }
         self.repairs.handoff.reach(now.instant, reachable);
@@ -346,7 +346,7 @@ impl Node {
     fn read_feed(&mut self, cx: &mut StepContext<'_>, job: JobId, partition: Partition, after: Lsn) {
         let (cell, replica) = self.cells.of(partition);
         // A feed shows rows and memtables apart. Either one can have a value whose removal the target has purged.
-        if !self.tombstone_gc.is_in_step() || !replica.store().is_past_barrier() {
+        if !replica.store().is_past_barrier() {
             return self.repairs.handoff.failed(cx.now.instant, job);
         }
         let mut effects = Vec::new();
@@ -379,19 +379,19 @@ impl Node {
         let next = last.filter(|_| !page.finished).map(|place| (place.collection, place.key));
         let rows = page.rows.iter().filter_map(|row| {
             let place = HintKey::place_of(&row.key)?;
-            Some(HandoffRow { place, delta: row.object.clone(), is_hint: true })
+            Some(HandoffRow { place, delta: row.object.clone() })
         });
         let rows = rows.filter(|row| !self.cluster.metadata.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.may_lack_rows;
 
+        let closed = self.cluster.metadata.calendar().closed();
+        let has_ended = || {
+            let mut hints = page.rows.iter().filter_map(|row| Object::decode_shared(&row.object).ok());
+            !closed.is_none() && hints.any(|hint| hint.is_of_ended_actor(closed))
+        };
         let receivers = page.rows.first().map(|row| {
             let HintGroup { target, partition } = HintGroup::of(&row.key);
-            self.decommission.receivers(
-                &self.decommission_view(),
-                target,
-                data_partition(partition),
-                self.is_away(target),
-            )
+            self.decommission.receivers(&self.decommission_view(), target, data_partition(partition), has_ended)
         });
         let Receivers { nodes: receivers, hint_for } = receivers.unwrap_or_default();
         HintsPage { rows: rows.collect(), receivers, hint_for, next, is_damaged, at }
@@ -433,11 +433,10 @@ fn hint_bytes(key: &RowKey, delta: &[u8]) -> usize {
 
 /// Returns the request to apply a row, or to keep it as a hint for `hint_for`.
 fn delivery_request(row: HandoffRow, hint_for: Option<NodeId>) -> ReplicaRequest {
-    let HandoffRow { place, delta, is_hint } = row;
-    let cause = if is_hint { ApplyCause::Hint } else { ApplyCause::Handoff };
+    let HandoffRow { place, delta } = row;
     match hint_for {
         Some(target) => ReplicaRequest::StoreHint { target, place, delta },
-        None => ReplicaRequest::Apply { place, delta, cause },
+        None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },
     }
 }
 
@@ -455,7 +454,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
     use shoal_protocol::id::Actor;
-    use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
     use super::super::rig::{Rig, place_in};

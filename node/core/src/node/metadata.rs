@@ -157,7 +157,7 @@ impl Node {
         let has_new_rings = self.cluster.follow_layouts();
         self.follow_policy();
         self.follow_clocks(now.instant);
-        // No request may be served at a new horizon before the partitions that are behind it are known.
+        // No request may be served at a new horizon before it is known whether the stores are outdated.
         self.run_gc(now, gc::Input::HorizonKnown, out);
 
         let mut refusals = VecDeque::new();
@@ -182,11 +182,8 @@ impl Node {
         let lww = keyspaces.filter(|info| info.spec.conflict.is_lww());
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s)).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
-        let keyspaces = Arc::new(self.cluster.metadata.keyspaces().clone());
         let indexes = Arc::new(self.indexes());
         for (cell, replica) in self.cells.iter_mut() {
-            replica.salvage.keyspaces = Arc::clone(&keyspaces);
-            replica.salvage.record_lines = Some(self.config.record_lines);
             let mut effects = Vec::new();
             let store = replica.store_mut();
             store.set_lww(lww.clone());
@@ -206,6 +203,10 @@ impl Node {
         self.notify_leases(now, leases::Input::MetadataChanged, out);
         self.run_rebalancing(now, rebalancing::Input::Changed, out);
         self.run_gc(now, gc::Input::Changed, out);
+        // A node that has left may stop once tombstone GC has released it.
+        if self.may_stop() {
+            self.describe(now, out);
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::id::{KeyspaceId, MetadataId, Partition, ReplicationClass};
+use shoal_protocol::id::{KeyspaceId, MetadataId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
     NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest, SyncedStores,
@@ -21,8 +21,8 @@ use super::work::{PassedWork, StepContext, refused};
 use super::{Node, PeerTag, Requester};
 use crate::cluster::leases::{self, Claim};
 use crate::cluster::metadata::MetadataRequest;
-use crate::decommission;
 use crate::replica::IncomingRequest;
+use crate::{decommission, gc};
 
 impl Node {
     /// Returns this node's description of itself, which it sends when it connects to another node.
@@ -108,7 +108,7 @@ impl Node {
     pub(super) fn admits_call(&self, cx: &mut StepContext<'_>, peer: PeerTag, call: &PeerCall, is_full: bool) -> bool {
         let is_for_node = matches!(call.request, PeerRequest::Node(_));
         let needs_cell = !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
-        let why = if !self.shares_horizon(call) {
+        let why = if !self.shares_horizon(peer.from, call) {
             Refusal::OtherEpoch
         } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view()) {
             Refusal::UnknownView
@@ -124,16 +124,25 @@ impl Node {
         false
     }
 
-    /// Returns whether a request is served at this node's horizon. A view includes the horizon, and hints are sifted when they
-    /// are delivered.
-    fn shares_horizon(&self, call: &PeerCall) -> bool {
+    /// Returns whether a request is served at this node's horizon. A view includes the horizon, and a hint is refused if its
+    /// actor has ended.
+    fn shares_horizon(&self, from: NodeId, call: &PeerCall) -> bool {
         let is_free = matches!(
             call.request,
             PeerRequest::Node(_)
                 | PeerRequest::Repair(RepairRequest::Release(_))
                 | PeerRequest::Replica(ReplicaRequest::StoreHint { .. })
         );
-        is_free || call.view.is_some() || call.horizon == self.cluster.metadata.calendar().horizon
+        if is_free || call.view.is_some() {
+            return true;
+        }
+        let moves_rows = matches!(
+            call.request,
+            PeerRequest::Replica(ReplicaRequest::Apply { .. })
+                | PeerRequest::Repair(RepairRequest::Roots { .. } | RepairRequest::Page(_))
+        );
+        let is_late = moves_rows && gc::is_closed_to(&self.cluster.metadata, self.config.node, from);
+        call.horizon == self.cluster.metadata.calendar().horizon && !self.tombstone_gc.is_outdated() && !is_late
     }
 
     /// Responds to a peer without asking a replica.
@@ -210,7 +219,7 @@ impl Node {
         if !rings.is_owner(self.config.node, *partition) {
             return Err(Refusal::NotReplica);
         }
-        if self.tombstone_gc.is_behind(*partition) && !matches!(request, ReplicaRequest::Apply { .. }) {
+        if self.tombstone_gc.is_outdated() {
             return Err(Refusal::NotSynced);
         }
         self.rebalancing.check_may_serve(&self.rebalancing_view(), *partition, request, from.is_repair())

@@ -30,6 +30,10 @@ pub(super) enum ListedFor {
 pub(super) struct PendingLists(SortedMap<CellId, VecDeque<ListedFor>>);
 
 impl PendingLists {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.values().all(VecDeque::is_empty)
+    }
+
     pub(super) fn clear(&mut self, cell: CellId) {
         self.0.remove(&cell);
     }
@@ -58,7 +62,7 @@ impl Node {
                     self.notify_rebalancing(cx, rebalancing::Input::PullsWithdrawn);
                 }
                 rebalancing::Effect::Forget(node) => self.gossip(cx.now, GossipInput::Forget(node), cx.out),
-                rebalancing::Effect::ListPartitions => self.list_partitions(cx),
+                rebalancing::Effect::ListPartitions => self.list_partitions(cx, ListedFor::Rebalancing),
                 rebalancing::Effect::ExchangeLeftovers => {
                     if let Some(held) = self.newly_held() {
                         self.notify_repair(cx, RepairInput::Held(held));
@@ -86,14 +90,16 @@ impl Node {
         is_searching || !self.rebalancing.unsynced_leftovers().is_empty()
     }
 
-    fn list_partitions(&mut self, cx: &mut StepContext<'_>) {
-        (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Rebalancing, cx.out));
+    pub(super) fn list_partitions(&mut self, cx: &mut StepContext<'_>, requester: ListedFor) {
+        for cell in 0..self.cells.count() {
+            self.list_partitions_of(CellId(cell), requester, cx.out);
+        }
         let unflushed = self.cells.iter().flat_map(|(_, replica)| replica.store().unflushed_partitions()).collect();
         self.notify_rebalancing(cx, rebalancing::Input::Listed(unflushed));
     }
 
     /// Asks a store for the partitions that have rows. A store that has failed does not respond.
-    pub(super) fn list_partitions_of(&mut self, cell: CellId, requester: ListedFor, out: &mut Vec<Effect>) {
+    fn list_partitions_of(&mut self, cell: CellId, requester: ListedFor, out: &mut Vec<Effect>) {
         if self.cells.get(cell).store().is_serving() {
             let waiting = self.routing.lists.0.or_default(&cell);
             waiting.push_back(requester);

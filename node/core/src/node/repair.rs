@@ -163,21 +163,14 @@ impl Node {
     ) {
         let is_own = matches!(from, Requester::Repair(_));
         let view = self.rebalancing_view();
-        let is_shown = |partition: &Partition| {
-            is_own
-                || self.rebalancing.may_serve_anti_entropy(&view, *partition)
-                    && !self.tombstone_gc.is_behind(*partition)
-        };
+        let is_shown = |partition: &Partition| is_own || self.rebalancing.may_serve_anti_entropy(&view, *partition);
         let shown: BTreeSet<Partition> = if matches!(request, RepairRequest::Sizes { .. }) {
             self.repairs.anti_entropy.partitions().collect()
         } else {
             request.partitions().iter().copied().filter(is_shown).collect()
         };
-        // A store that is catching up may have had its only source in an old copy that was not recognized yet.
-        let is_synced = self.rebalancing.is_synced(&view);
-        let complete = shown.intersection(self.tombstone_gc.complete()).copied().filter(|_| is_synced).collect();
         let walking = self.repairs.anti_entropy.walking(node);
-        let shown = Shown { shown, complete, walking, is_purging: self.tombstone_gc.is_purging() };
+        let shown = Shown { shown, walking, is_purging: self.tombstone_gc.is_purging() };
         cx.work.extend(
             self.repairs.server.handle_request(cx.now.instant, from, request, shown).into_iter().map(Work::Serve),
         );
@@ -207,7 +200,7 @@ impl Node {
                 Some(ListedFor::Rebalancing) => {
                     self.notify_rebalancing(cx, rebalancing::Input::Listed(partitions.into_keys().collect()));
                 }
-                Some(ListedFor::Gc) => self.listed_at_horizon(cx, cell, &partitions),
+                Some(ListedFor::Gc) => self.listed_for_gc(cx, &partitions),
                 None => {}
             },
             RepairEvent::Dropped { id, .. } => self.notify_rebalancing(cx, rebalancing::Input::Dropped { cell, id }),
@@ -285,15 +278,14 @@ impl Node {
                 tracing::debug!(?partition, %from, "a partition was pulled");
                 self.notify_rebalancing(cx, rebalancing::Input::Pulled { partition, from });
             }
-            RepairEffect::Equal { partition, with, is_complete } => {
-                self.notify_gc(cx, gc::Input::Equal { partition, with, is_complete });
+            RepairEffect::Equal { partition, with } => {
+                self.notify_gc(cx, gc::Input::Equal { partition, with });
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with });
             }
             RepairEffect::LogStalls => self.log_stalls(cx.now.instant),
             RepairEffect::HandedOver { partition, with } => {
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with })
             }
-            RepairEffect::NoSource(refusal) => self.notify_gc(cx, gc::Input::NoSource(refusal)),
             RepairEffect::NotPulled { partition, from } => {
                 self.notify_rebalancing(cx, rebalancing::Input::NotPulled { partition, from })
             }
@@ -335,7 +327,7 @@ impl Node {
         rows: Vec<(RowKey, Bytes)>,
     ) {
         let (cell, replica) = self.cells.of(partition);
-        match replica.ingest(partition, rows) {
+        match replica.ingest(rows) {
             Ok(id) => {
                 cx.store(cell, replica.store_effects());
                 self.repairs.ingests.insert((cell, id), request_id);

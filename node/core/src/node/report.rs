@@ -119,7 +119,8 @@ impl Node {
             any_serves: self.cells.any_serves(),
             is_synced: self.is_synced(),
             presence: self.presence(),
-            salvage: self.salvage_paths(),
+            is_outdated: self.tombstone_gc.is_outdated(),
+            set_aside: self.set_aside_paths(),
         }
     }
 

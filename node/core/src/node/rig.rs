@@ -123,6 +123,7 @@ impl Rig {
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }
                 | Effect::TimeJumped
+                | Effect::SetAside { .. }
                 | Effect::FetchIssuerKeys(_)
                 | Effect::Traced(_)
                 | Effect::Store { .. } => {}
@@ -242,7 +243,7 @@ pub(super) fn config() -> NodeConfig {
         workers_count: 1,
         allocations: None,
         data_dir: String::new(),
-        record_lines: |_, _, _| None,
+        has_set_aside: false,
         limits: NodeLimits::default(),
     }
 }

@@ -103,9 +103,11 @@ impl Node {
                 self.worker_of_request(request_id)
             }
             Effect::Store { cell, .. } => self.cells.worker_of(cell),
-            Effect::Gossip { .. } | Effect::Learn { .. } | Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {
-                WorkerId::FIRST
-            }
+            Effect::Gossip { .. }
+            | Effect::Learn { .. }
+            | Effect::TimeJumped
+            | Effect::SetAside { .. }
+            | Effect::FetchIssuerKeys(_) => WorkerId::FIRST,
         };
         Addressed::Effect(to, effect)
     }

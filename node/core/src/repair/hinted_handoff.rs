@@ -210,8 +210,7 @@ impl Handoff {
     }
 
     /// Returns the number of hints that are not delivered yet, and when the oldest one was stored.
-    #[must_use]
-    pub fn pending_hints(&self) -> (u64, Option<Instant>) {
+    fn pending_hints(&self) -> (u64, Option<Instant>) {
         let held = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
             JobSource::Feed(_) => None,
@@ -286,7 +285,7 @@ impl Handoff {
         let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
             to,
             hint_for: None,
-            row: HandoffRow { place: change.key.place(), delta: change.object, is_hint: false },
+            row: HandoffRow { place: change.key.place(), delta: change.object },
         });
         job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
@@ -543,12 +542,8 @@ mod tests {
 
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         // A hint that does not fit into a frame is passed over.
-        let too_large = HandoffRow {
-            place: place.clone(),
-            delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into(),
-            is_hint: true,
-        };
-        let rows = vec![too_large, HandoffRow { place, delta: Bytes::new(), is_hint: true }];
+        let too_large = HandoffRow { place: place.clone(), delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into() };
+        let rows = vec![too_large, HandoffRow { place, delta: Bytes::new() }];
         let receivers = vec![heir];
         let hint_for = Some(target);
         let page = HintsPage { rows, receivers, hint_for, next: None, is_damaged: false, at: Lsn(9) };

@@ -79,10 +79,8 @@ pub enum RepairInput {
     LostRows(BTreeSet<Partition>),
     /// End the running exchanges and restorations, and drop what they have read.
     Restart,
-    /// The horizon has moved: `Restart` and `Behind` in one step.
-    Horizon { horizon: Day, behind: BTreeSet<Partition> },
-    /// The partitions that are behind the horizon; this replaces the earlier set. They are only taken over.
-    Behind(BTreeSet<Partition>),
+    /// The horizon has moved. This includes a `Restart`.
+    Horizon(Day),
     /// The response to an `Request` or a `Heal`.
     Response { request_id: RequestId, response: PeerResponse },
     /// The rows of an `Ingest` are durable.
@@ -118,48 +116,27 @@ pub enum RepairEffect {
         rows: Vec<(RowKey, Bytes)>,
     },
     /// Replace a row that cannot be read by a whole object. Result: `Response`.
-    Heal {
-        request_id: RequestId,
-        key: RowKey,
-        object: Box<Object>,
-    },
+    Heal { request_id: RequestId, key: RowKey, object: Box<Object> },
     /// Verify the next rows of a partition. Result: `Verified`.
     Verify(ScrubRequest),
     /// Keep these bytes for `Repair::resume_scrub`.
     StoreScrubPosition(Bytes),
     /// End the quarantine of a partition, except for the spans in `rest`.
-    Release {
-        partition: Partition,
-        rest: Quarantine,
-    },
+    Release { partition: Partition, rest: Quarantine },
     /// Raise the refill counts of these partitions durably, because they lost rows. Result: `Refilled`.
     Refill(BTreeSet<Partition>),
     /// A wanted pull is done: everything that `from` had synced when the pull was first wanted is durable
     /// here.
-    Pulled {
-        partition: Partition,
-        from: NodeId,
-    },
-    /// An anti-entropy exchange has ended, and the partition is equal here and at the peer. `is_complete`: see `Root`.
-    Equal {
-        partition: Partition,
-        with: NodeId,
-        is_complete: bool,
-    },
+    Pulled { partition: Partition, from: NodeId },
+    /// An anti-entropy exchange has ended, and the partition is equal here and at the peer.
+    Equal { partition: Partition, with: NodeId },
     /// The peer has synced all rows of a partition that this node has given away.
-    HandedOver {
-        partition: Partition,
-        with: NodeId,
-    },
-    NoSource(NoSource),
+    HandedOver { partition: Partition, with: NodeId },
     /// Write the stalled repairs to the log, or that none is left.
     LogStalls,
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
     /// growing delays.
-    NotPulled {
-        partition: Partition,
-        from: NodeId,
-    },
+    NotPulled { partition: Partition, from: NodeId },
 }
 
 /// Statistics since the process started.
@@ -181,13 +158,4 @@ pub struct RepairMetrics {
     pub damaged_count: u64,
     /// Damaged rows that were restored.
     pub healed_count: u64,
-}
-
-/// A partition that is behind cannot be taken over from a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoSource {
-    pub partition: Partition,
-    pub with: NodeId,
-    /// Whether the peer has the partition, and is only not complete.
-    pub is_shown: bool,
 }

@@ -69,7 +69,7 @@ impl Repair {
             stalls.cut(peer);
         }
 
-        for (partition, verdict, _) in &exchange.verdicts {
+        for (partition, verdict) in &exchange.verdicts {
             if *verdict == PartitionVerdict::BackedOff {
                 continue;
             }
@@ -174,12 +174,11 @@ impl Repair {
         let mut sources: Vec<_> = self.schedule.open_pulls().map(|pair| source(pair, need(pair))).collect();
 
         let mut checked: Option<BTreeSet<Partition>> = None;
-        let is_open = |partition, at: Option<Instant>| at.is_none() || self.states.behind.contains(&partition);
         for (partition, peer, _) in
-            self.clean().filter(|(of, peer, clean)| is_open(*of, clean.at) && may_give(&(*of, *peer)))
+            self.clean().filter(|(of, peer, clean)| clean.at.is_none() && may_give(&(*of, *peer)))
         {
             let checked = checked.get_or_insert_with(|| {
-                self.clean().filter(|(of, _, clean)| !is_open(*of, clean.at)).map(|(of, ..)| of).collect()
+                self.clean().filter(|(_, _, clean)| clean.at.is_some()).map(|(of, ..)| of).collect()
             });
             let need = if checked.contains(&partition) { SourceNeed::Unchecked } else { SourceNeed::Transfer };
             sources.push(source((partition, peer), need));

@@ -34,7 +34,7 @@ pub(super) struct OpenSource {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SourceNeed {
-    /// The partition is pulled or taken over, or was never equal to any other replica.
+    /// The partition is pulled, or was never equal to any other replica.
     Transfer,
     /// The partition is pulled from a peer to which it was equal. Their sizes differ only by what is not flushed yet.
     Confirmation,

@@ -1,6 +1,10 @@
-//! Counts what was merged here for repair, by cause. Writes of clients are not counted.
+//! Takes the rows of transfers, and counts what else was merged here for repair, by cause. Writes of clients are not counted.
 
-use shoal_protocol::peer::ApplyCause;
+use bytes::Bytes;
+use shoal_protocol::peer::{ApplyCause, Refusal};
+use shoal_storage::{DiskSpace, IngestId, RowKey};
+
+use super::Replica;
 
 /// The counts since the process began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +31,7 @@ impl Repaired {
         let joined = match cause {
             ApplyCause::Write | ApplyCause::Restore | ApplyCause::Unused => return,
             ApplyCause::ReadRepair => &mut self.read_repair,
-            ApplyCause::Handoff | ApplyCause::Hint => &mut self.handoff,
+            ApplyCause::Handoff => &mut self.handoff,
             ApplyCause::AntiEntropy => &mut self.anti_entropy,
         };
         joined.keys += 1;
@@ -41,5 +45,18 @@ impl Repaired {
             mine.keys += theirs.keys;
             mine.bytes += theirs.bytes;
         }
+    }
+}
+
+impl<T: Clone> Replica<T> {
+    /// Merges ascending rows without the WAL, as `Store::ingest` does.
+    ///
+    /// # Errors
+    /// The disk is full, or the store does not serve. Nothing was merged.
+    pub fn ingest(&mut self, rows: Vec<(RowKey, Bytes)>) -> Result<IngestId, Refusal> {
+        if self.store.free_space() == DiskSpace::None {
+            return Err(Refusal::Full);
+        }
+        self.store.ingest(rows, &mut self.store_effects).ok_or(Refusal::Storage)
     }
 }

@@ -345,7 +345,7 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk,
-    /// if the object may be oversized, while the replica checks dates, or for salvage.
+    /// if the object may be oversized, or while the replica checks dates.
     fn join(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -357,7 +357,7 @@ impl<T: Clone> Replica<T> {
             return Err(Refusal::overloaded(Resource::Writes).into());
         }
         let RequestContext { now, partition, tenant, .. } = cx;
-        let mut delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = matches!(cause, ApplyCause::Write | ApplyCause::Restore);
         // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
         let is_new_hint = is_hint_partition(partition) && tenant.is_some();
@@ -365,14 +365,14 @@ impl<T: Clone> Replica<T> {
             // A hint takes space whether or not it will remove anything.
             self.last_space.grow(tenant, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
         }
-        if is_write || is_new_hint {
+        if is_write || is_hint_partition(partition) {
             check_actor(&delta, self.calendar)?;
-            if cause != ApplyCause::Restore && self.oversize.suspects(key, &delta, &self.limits) {
-                let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-                if self.oversize.confirms(key, visible.object(), &self.limits) {
-                    Checks { limits: &self.limits, wall: now.wall, calendar: self.calendar, has_read: true }
-                        .run(visible.object(), &delta)?;
-                }
+        }
+        if (cause == ApplyCause::Write || is_new_hint) && self.oversize.suspects(key, &delta, &self.limits) {
+            let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+            if self.oversize.confirms(key, visible.object(), &self.limits) {
+                Checks { limits: &self.limits, wall: now.wall, calendar: self.calendar, has_read: true }
+                    .run(visible.object(), &delta)?;
             }
         }
         if is_write && now.instant < self.checks_dates_until && self.store.is_lww(key) && delta.has_value() {
@@ -390,15 +390,6 @@ impl<T: Clone> Replica<T> {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
                 self.last_space.remove(key, tenant, visible.object(), &delta)?;
             }
-        }
-        if cause == ApplyCause::Hint
-            && let Some(sifted) = self.sift_hint(&cx, key, &delta)?
-        {
-            (*bytes, delta) = (sifted.encode(), sifted);
-        }
-        self.salvage_row(&cx, key, &delta)?;
-        if !is_write {
-            self.note_late_write(&cx, key, &delta)?;
         }
         // A hint is kept for another node, so it repairs nothing here.
         if !is_hint_partition(partition) {

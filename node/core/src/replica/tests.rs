@@ -5,7 +5,6 @@ mod flush_debt;
 mod hints;
 mod minting;
 mod reading;
-mod salvage;
 mod voting;
 mod write_queue;
 

@@ -128,17 +128,15 @@ impl<T: Copy> ReportView<'_, T> {
         metrics
     }
 
-    fn gc_metrics(&self) -> [(&'static str, u64); 7] {
-        let GcReport { today, horizon, awaited, behind_partitions, .. } = &self.tombstone_gc;
+    fn gc_metrics(&self) -> [(&'static str, u64); 5] {
+        let GcReport { today, horizon, awaited, .. } = &self.tombstone_gc;
         let late_days = if horizon.is_none() { 0 } else { today.previous().0.saturating_sub(horizon.0) };
         [
             ("horizon_late_days", late_days.into()),
             ("horizon_awaited_nodes", awaited.len() as u64),
-            ("behind_partitions", *behind_partitions),
             ("gc_purged_rows", self.stores.purged.keys),
             ("gc_purged_bytes", self.stores.purged.bytes),
-            ("gc_salvaged_rows", self.stores.salvaged_count),
-            ("gc_salvage_bytes", self.stores.salvage_bytes),
+            ("set_aside_directories", self.view.state.set_aside.len() as u64),
         ]
     }
 

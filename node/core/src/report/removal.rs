@@ -4,7 +4,6 @@
 //! replicas of its partitions are left.
 //! Source: docs/design/layouts.md#publishing-a-layout. Invariant: a node that can be reached is never removed.
 
-use shoal_protocol::cluster::RoleChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Liveness;
@@ -16,7 +15,7 @@ use crate::cluster::ring::Ring;
 
 impl OperatorView<'_> {
     /// Returns the command that removes a node. Unless the operator accepts the loss of data, enough nodes must be
-    /// left, and the node is treated like one that leaves.
+    /// left.
     pub(crate) fn removal(&self, node: NodeId, accept_data_loss: bool) -> Result<IntentCommand, RequestError> {
         let refused = |reason: String| Err(RequestError::LayoutRefused { reason });
         if self.is_there(node) {
@@ -37,8 +36,7 @@ impl OperatorView<'_> {
         if !self.has_majority() {
             return refused(format!("most members are down or catching up; {way_out}"));
         }
-        let change = RoleChange { leaving: Some(true), ..RoleChange::default() };
-        Ok(IntentCommand::Set { node, change, staged: false })
+        Ok(IntentCommand::Remove(node))
     }
 
     /// Returns whether a node runs and has all its data.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::client::{MemberStatus, Status};
+use shoal_protocol::healing::AwaitedMember;
 use shoal_protocol::member::Presence;
 use shoal_protocol::time::Instant;
 use shoal_storage::DiskSpace;
@@ -51,7 +52,7 @@ impl<T: Copy> ReportView<'_, T> {
 
     /// Returns the warnings that the status of every other node repeats.
     fn shared_warnings(&self, now: Instant, audience: Audience) -> Vec<String> {
-        let mut warnings = Vec::from_iter(salvage_warning(self.view.own.name, &self.view.state.salvage));
+        let mut warnings = Vec::from_iter(set_aside_warning(self.view.own.name, &self.view.state.set_aside));
         warnings.extend(self.stall_warnings(now));
         warnings.extend(self.health.issuers.warnings(self.view.own.name, self.health.wall));
         warnings.extend(self.collection_warnings(audience));
@@ -71,6 +72,9 @@ impl<T: Copy> ReportView<'_, T> {
         }
         if self.view.rings.is_none() {
             return Err(formation_progress(self.view.metadata, self.health.failed_seeds));
+        }
+        if self.view.state.is_outdated {
+            return Err(OUTDATED.into());
         }
         if self.health.is_draining {
             return Err(DRAINING.into());
@@ -146,22 +150,27 @@ impl<T: Copy> ReportView<'_, T> {
         warnings
     }
 
-    /// Returns warnings about the consequences of a long absence, of this node or of another one.
+    /// Returns warnings about the consequences of a long absence.
     fn absence_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.tombstone_gc.behind_partitions > 0 {
-            let count = self.tombstone_gc.behind_partitions;
-            warnings.push(format!(
-                "this node has missed tombstone GC: it shows no row of {count} partitions before it has \
-                 taken them over from other nodes"
-            ));
-        }
-        if self.tombstone_gc.isolated_days > 0 {
-            warnings.push(
-                "this node has reached no majority for more than a day: if tombstone GC goes on without it, writes with \
-                 fewer acks than their keyspace's `w` end up in salvage files; repair the network \
-                 (docs/runbooks/split-network.md)".into(),
-            );
+        let days = self.tombstone_gc.waiting_days;
+        for AwaitedMember { name, is_reachable } in &self.tombstone_gc.awaited {
+            let (days_min, remedy) = if *is_reachable {
+                (SLOW_ROUND_DAYS, "check `shoal repair status`, `shoal cluster status` and its disk".to_owned())
+            } else {
+                (
+                    1,
+                    format!(
+                        "start it, or repair the network; if it will not return, run `shoal cluster remove {name}`"
+                    ),
+                )
+            };
+            if days >= days_min {
+                let unit = if days == 1 { "day" } else { "days" };
+                warnings.push(format!(
+                    "tombstone GC has been stalled for {days} {unit}, and waits for {name}: {remedy} (docs/runbooks/away-node.md)"
+                ));
+            }
         }
         for (node, source) in &self.missing_sources {
             let (node, source) = (self.view.name_of(*node), self.view.name_of(*source));
@@ -185,12 +194,12 @@ impl<T: Copy> ReportView<'_, T> {
     }
 }
 
-/// Returns the warning about a member's salvage files, if it has any.
-fn salvage_warning(name: &str, paths: &[String]) -> Option<String> {
+/// Returns the warning about the files that a node has set aside, if it has any.
+fn set_aside_warning(name: &str, paths: &[String]) -> Option<String> {
     (!paths.is_empty()).then(|| {
         format!(
-            "tombstone GC has dropped values that may be acknowledged writes, and {name} has saved them in {}: move the files \
-             away, review them, and run `shoal import KEYSPACE FILE --as-siblings` (docs/runbooks/away-node.md#salvage-files)",
+            "{name} has set outdated files aside in {}: save the writes that only they have with `shoal store export`, \
+             then delete them (docs/runbooks/away-node.md#files-that-were-set-aside)",
             paths.join(" and ")
         )
     })
@@ -201,3 +210,9 @@ pub(crate) fn formation_progress(metadata: &ClusterMetadata, failed_seeds: &BTre
     let failed = failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
     std::iter::once(metadata.standing().to_string()).chain(failed).collect()
 }
+
+const OUTDATED: &str = "the data directory has missed tombstone GC, and some of its partitions have no complete replica to catch up from: \
+    start the other nodes with their newest directories; if those are lost, move this one away, start the node empty, and import \
+    the output of `shoal store export` (docs/runbooks/away-node.md#an-outdated-data-directory)";
+/// Days after which the status warns of a reachable node that tombstone GC waits for. Guess: longer than most rebalancings.
+const SLOW_ROUND_DAYS: u16 = 3;

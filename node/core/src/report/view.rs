@@ -59,8 +59,10 @@ pub(crate) struct OwnState {
     /// Whether this node has all its data.
     pub(crate) is_synced: bool,
     pub(crate) presence: Presence,
-    /// The paths of the salvage files.
-    pub(crate) salvage: Vec<String>,
+    /// Whether the data directory has missed a horizon.
+    pub(crate) is_outdated: bool,
+    /// The directories with files that were set aside.
+    pub(crate) set_aside: Vec<String>,
 }
 
 /// The sources of this node's status and metrics. `T` is the coordinator's name for a request.
@@ -141,8 +143,4 @@ pub(crate) struct StoreMetrics {
     pub(crate) indexes: IndexStats,
     /// The rows that were purged since the process began, and the bytes that this has freed.
     pub(crate) purged: Amount,
-    /// The rows that were saved in salvage files since the process began.
-    pub(crate) salvaged_count: u64,
-    /// The size of the salvage files.
-    pub(crate) salvage_bytes: u64,
 }

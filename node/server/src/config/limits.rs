@@ -242,8 +242,6 @@ limits! {
     repair_bytes_per_s: node.repair.bytes_per_s, "BYTES", 1 << 40;
     /// Objects per second for anti-entropy and transfers. `shoal repair rate` overrides it.
     repair_objects_per_s: node.repair.objects_per_s, "COUNT", 1 << 40;
-    /// Days for which the removal of tombstones waits for a node that does not run.
-    away_days: node.tombstone_gc.away_days, "COUNT", 10_000;
     /// Length of a day for the removal of tombstones, and for sessions. Only tests should make it shorter.
     day_ms: node.tombstone_gc.day_ms, "MS", 365 * DAY_MS;
     /// Maximum gaps in an object's context, which are earlier operations that have not arrived yet.

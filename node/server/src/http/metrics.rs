@@ -55,6 +55,14 @@ impl NodeCollector {
             }
         }
 
+        let help = "Days for which tombstone GC has been stalled, for each node that it waits for";
+        let mut metric = encoder.encode_descriptor("horizon_awaited_days", help, None, MetricType::Gauge)?;
+        for member in &status.tombstone_gc.awaited {
+            metric
+                .encode_family(&[("node", member.name.as_str())])?
+                .encode_gauge(&u64::from(status.tombstone_gc.waiting_days))?;
+        }
+
         // Metrics without a family become gauges.
         for (name, value) in metrics {
             encoder
@@ -246,8 +254,6 @@ const FAMILIES: &[Family] = &[
         "Bytes of rows that tombstone GC freed",
         &[(&[], "gc_purged_bytes")],
     ),
-    family("gc_salvaged_rows", MetricKind::Counter, "Rows saved in salvage files", &[(&[], "gc_salvaged_rows")]),
-    family("gc_salvage_bytes", MetricKind::Gauge, "Size of the salvage files", &[(&[], "gc_salvage_bytes")]),
     family(
         "pending_handoffs_lost",
         MetricKind::Counter,

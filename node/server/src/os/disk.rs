@@ -18,10 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::StorageBackend;
 use redb::backends::FileBackend;
-use shoal_storage::engine::cells::directory_name;
+use shoal_storage::StoreFailure;
 use shoal_storage::engine::wal::{BLOCK_BYTES, Blocks};
 use shoal_storage::engine::{Disk, FileDoubts, META_FILE, OpenError, WalMode, check_format};
-use shoal_storage::{CellId, StoreFailure};
 use tracing::info;
 
 pub use self::paged::PagedFile;
@@ -116,6 +115,9 @@ impl Disk for DirectoryDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path.join(from), self.path.join(to))?;
+        if let Some((directory, _)) = to.rsplit_once('/') {
+            File::open(self.path.join(directory))?.sync_all()?;
+        }
         self.sync_directory()
     }
 
@@ -124,8 +126,8 @@ impl Disk for DirectoryDisk {
         self.sync_directory()
     }
 
-    fn cell(&self, cell: CellId) -> io::Result<Self> {
-        let path = self.path.join(directory_name(cell));
+    fn directory(&self, name: &str) -> io::Result<Self> {
+        let path = self.path.join(name);
         own(&path)?;
         self.sync_directory()?;
         Ok(Self { wal_mode: probe(&path), path, lock: Arc::clone(&self.lock), doubts: FileDoubts::default() })

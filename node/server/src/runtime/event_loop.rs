@@ -77,6 +77,8 @@ pub(crate) struct EventLoop<'n> {
     /// Whether this loop has responded to its last client during a stop.
     pub(crate) is_drained: bool,
     pub(crate) is_abandoned: bool,
+    /// The reason to report if the loop is abandoned.
+    pub(crate) end: LoopEnd,
     /// Callers to be told when the node serves data.
     pub(crate) awaiting: Vec<oneshot::Sender<()>>,
     /// When the loop last looked for requests without a client.
@@ -91,6 +93,8 @@ pub(crate) enum LoopEnd {
     Stopped,
     /// The `RunningServer` was dropped, or another loop has failed. Open work was not finished.
     Abandoned,
+    /// See `Effect::SetAside`.
+    SetAside { is_refilled: bool },
     /// The storage threads are gone.
     StorageGone,
 }
@@ -175,7 +179,7 @@ impl EventLoop<'_> {
             }
         }
         self.storage.values().for_each(StorageThreads::abandon);
-        LoopEnd::Abandoned
+        self.end
     }
 
     fn next_timer(&self, next_iteration: NextIteration) -> Option<Instant> {
@@ -419,6 +423,10 @@ impl EventLoop<'_> {
                 self.connections.drop_peer_call(link, request);
             }
             Effect::TimeJumped => self.order(LoopOrder::DismissClients),
+            Effect::SetAside { is_refilled } => {
+                self.end = LoopEnd::SetAside { is_refilled };
+                self.order(LoopOrder::Abandon);
+            }
             Effect::FetchIssuerKeys(fetch) => self.fetch_issuer_keys(fetch),
             Effect::Traced(traced) => self.tracer.traced(traced, self.common.node.clock.now().instant),
             Effect::Gossip { to, parcel } => self.gossip(to, parcel),

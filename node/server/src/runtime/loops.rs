@@ -195,6 +195,7 @@ impl LoopParts {
             stage: StopStage::Serving,
             is_drained: false,
             is_abandoned: false,
+            end: LoopEnd::Abandoned,
             awaiting: Vec::new(),
             looked_at: tokio::time::Instant::now(),
             cpu,

@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 use shoal_core::node::StoredError;
 use shoal_protocol::client::Status;
 use shoal_protocol::id::{ClusterId, NodeId};
-use shoal_storage::engine::OpenError;
+use shoal_storage::engine::{OpenError, set_aside};
 use tokio::sync::{mpsc, oneshot};
 
 use super::event_loop::{Control, LoopEnd};
@@ -23,6 +23,7 @@ use super::loops;
 use super::renewal::{Renewal, Renewer};
 use super::sockets::Sockets;
 use crate::config::{ConfigError, ServerConfig};
+use crate::os::disk::DirectoryDisk;
 use crate::tls::TlsError;
 
 /// Starts nodes.
@@ -86,6 +87,9 @@ pub enum ServerFailure {
     /// Its storage threads have ended.
     #[error("the storage threads have ended")]
     Storage,
+    /// Its files must not be used any more. Call `Server::set_aside`, and start it again.
+    #[error("the files of the data directory must be set aside")]
+    SetAside { is_refilled: bool },
     /// The program has a bug; the message is on stderr.
     #[error("the node has panicked")]
     Panicked,
@@ -100,6 +104,17 @@ impl Server {
         config.check()?;
         let sockets = Sockets::bind(config.listen)?;
         Self::start_on(config, sockets).await
+    }
+
+    /// Lets the next start set the files of a node aside, after `ServerFailure::SetAside`.
+    ///
+    /// # Errors
+    /// `StartError::Store`, as when the disk has no room for a second copy.
+    pub fn set_aside(config: &ServerConfig, is_refilled: bool) -> Result<(), StartError> {
+        let reserve_bytes = is_refilled.then_some(config.limits.disk.reserve_bytes as u64);
+        DirectoryDisk::open(&config.data_dir)
+            .and_then(|disk| set_aside::begin(&disk, reserve_bytes))
+            .map_err(|error| StartError::Store { path: config.data_dir.clone(), error })
     }
 
     /// Starts a node on sockets that are already bound.
@@ -150,6 +165,7 @@ impl RunningServer {
         match self.ended.await {
             Ok(LoopEnd::Stopped | LoopEnd::Abandoned) => Ok(()),
             Ok(LoopEnd::StorageGone) => Err(ServerFailure::Storage),
+            Ok(LoopEnd::SetAside { is_refilled }) => Err(ServerFailure::SetAside { is_refilled }),
             Err(_) => Err(ServerFailure::Panicked),
         }
     }

@@ -12,10 +12,12 @@ use super::open::{
     META_FILE, OpenError, OpenOptions, ROWS_FILE, check_unused, clear_temporary, clear_unfinished, damaged, exists,
     in_file, make, open_meta, remove_if_there,
 };
+use super::set_aside;
 use crate::cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 
 /// Returns directory and options of each store of the node with home store `home`, the home store first.
-/// There are as many as were created before, otherwise `count`, otherwise one. Creates the other stores if
+/// There are as many as were created before, otherwise `count`, otherwise as many as were set aside, or one.
+/// Creates the other stores if
 /// there is no home store yet. `incarnation` draws an incarnation for each store.
 ///
 /// # Errors
@@ -30,6 +32,7 @@ pub fn prepare<D: Disk>(
     mut incarnation: impl FnMut() -> Actor,
 ) -> Result<Vec<(D, OpenOptions)>, OpenError> {
     assert!(count.is_none_or(|count| (1..=CELLS_COUNT_MAX).contains(&count)), "{count:?} stores");
+    let earlier = set_aside::finish(home).map_err(|error| OpenError::Disk(error.into()))?;
     let made = count_made(home, options)?;
     if let (Some(found), Some(count)) = (made, count)
         && found != count
@@ -38,7 +41,7 @@ pub fn prepare<D: Disk>(
         return Err(OpenError::OtherCells { found: place(found), expected: place(count) });
     }
     let mut cells = Vec::new();
-    for place in CellPlace::all(made.or(count).unwrap_or(1)) {
+    for place in CellPlace::all(made.or(count).or(earlier).unwrap_or(1)) {
         let disk = if place.cell.is_home() { home.clone() } else { directory(home, place.cell)? };
         cells.push((disk, OpenOptions { place, incarnation: incarnation(), ..*options }));
     }
@@ -54,7 +57,7 @@ pub fn prepare<D: Disk>(
 /// # Errors
 /// The disk failed.
 pub fn directory<D: Disk>(home: &D, cell: CellId) -> Result<D, OpenError> {
-    home.cell(cell).map_err(|error| OpenError::Disk(error.into()))
+    home.directory(&directory_name(cell)).map_err(|error| OpenError::Disk(error.into()))
 }
 
 /// Returns the number of stores, if the home store exists.

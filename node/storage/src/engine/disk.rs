@@ -8,7 +8,6 @@ use std::io;
 use redb::StorageBackend;
 
 use super::FileDoubts;
-use crate::cell::CellId;
 
 /// The directory of one store.
 pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
@@ -60,7 +59,7 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Returns how WAL files are written.
     fn wal_mode(&self) -> WalMode;
 
-    /// Renames a synced file and replaces the file of that name, if any. Durable when this returns.
+    /// Renames a synced file and replaces the file of that name, if any. `to` can be in a `directory`. Durable when this returns.
     ///
     /// # Errors
     /// The disk failed.
@@ -72,12 +71,12 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// The disk failed.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Returns the directory `cell-K` of another store of the node, within this directory, the home store's.
+    /// Returns a directory within this one.
     /// Creates it if it does not exist. Durable when this returns.
     ///
     /// # Errors
     /// The disk failed.
-    fn cell(&self, cell: CellId) -> io::Result<Self>;
+    fn directory(&self, name: &str) -> io::Result<Self>;
 
     /// Returns the free space in bytes.
     ///

@@ -1,14 +1,16 @@
 //! Inspection of a store that is not running.
 //!
 //! Shape: `inspect` counts the content. `verify` reads every row, range and WAL record and
-//! checks it. Neither changes what the next start finds, except that a file that was not closed properly is
+//! checks it. `export` lists the objects of a keyspace. None changes what the next start finds, except that a file that was not closed properly is
 //! repaired, as the next start would do.
 
 use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shoal_protocol::id::{ClusterId, NodeId, Partition};
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{ClusterId, KeyspaceId, NodeId, Partition};
 use shoal_protocol::object::Object;
 
 use super::disk::{Disk, WalMode};
@@ -18,7 +20,9 @@ pub use super::rows::packed;
 use super::rows::{RowsFiles, Snapshots};
 use super::wal::{self, Damage, SegmentInfo};
 use crate::cell::CellPlace;
-use crate::hint::is_hint_partition;
+use crate::effect::{ScanId, ScanRequest};
+use crate::hint::{HintKey, is_hint_partition, keyspace_of};
+use crate::key::{Extent, RowKey, RowRange, successor};
 use crate::lease::StoreLeases;
 use crate::progress::RowsAt;
 use crate::rowset::VerifyReport;
@@ -214,6 +218,60 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         Ok(found)
     }
 
+    /// Passes each row and each hint of a keyspace to `each`, joined with its records in the WAL. Returns whether all could be
+    /// read; false also after a `Break`.
+    ///
+    /// # Errors
+    /// A file is too damaged to be read to its end, or the disk failed.
+    pub fn export(
+        &self,
+        keyspace: KeyspaceId,
+        each: &mut dyn FnMut(Place, Object) -> ControlFlow<()>,
+    ) -> Result<bool, OpenError> {
+        let (mut logged, mut is_whole) = (BTreeMap::<RowKey, Object>::new(), true);
+        let (_, replayed) = in_file(WAL_FILES, || {
+            wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |record| {
+                if keyspace_of(&record.key) == keyspace {
+                    let delta = Object::decode(&record.delta);
+                    is_whole &= delta.is_ok();
+                    logged.entry(record.key).or_default().merge_into(&delta.unwrap_or_default());
+                }
+            })
+        })?;
+        let mut emit = |key: &RowKey, object: Object| {
+            let hinted = is_hint_partition(key.partition()).then(|| HintKey::place_of(key)).flatten();
+            each(hinted.unwrap_or_else(|| key.place()), object).is_continue()
+        };
+
+        for (partition, file) in self.partitions()? {
+            let prefix = Extent { partition, keyspace: (!is_hint_partition(partition)).then_some(keyspace) }.prefix();
+            let to = successor(prefix.clone()).map_or(Bound::Unbounded, |end| Bound::Excluded(Bytes::from(end)));
+            let mut next = Some(Bound::Included(Bytes::from(prefix)));
+            while let Some(from) = next {
+                let range = RowRange { keyspace, from, to: to.clone(), key_prefix: Bytes::new() };
+                let request =
+                    ScanRequest { id: ScanId(0), range, reverse: false, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
+                let page = in_file(&file, || self.rows.of(partition).scan(&request))?;
+                let last = page.rows.last().filter(|_| !page.finished);
+                next = last.map(|row| Bound::Excluded(Bytes::copy_from_slice(row.key.as_bytes())));
+                is_whole &= page.suspect.is_none();
+
+                for row in page.rows.iter().filter(|row| keyspace_of(&row.key) == keyspace) {
+                    let stored = row.object.as_ref().and_then(|(bytes, _)| Object::decode_shared(bytes).ok());
+                    is_whole &= stored.is_some() && !row.damaged;
+                    let mut object = stored.unwrap_or_default();
+                    if let Some(delta) = logged.remove(&row.key) {
+                        object.merge_into(&delta);
+                    }
+                    if !emit(&row.key, object) {
+                        return Ok(false);
+                    }
+                }
+            }
+        }
+        Ok(logged.into_iter().all(|(key, object)| emit(&key, object)) && is_whole && replayed.damage.is_empty())
+    }
+
     /// Returns the partitions, each with the name of its file.
     fn partitions(&self) -> Result<Vec<(Partition, String)>, OpenError> {
         let mut found = Vec::new();
@@ -224,4 +282,6 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     }
 }
 
+const PAGE_ROWS: usize = 1_024;
+const PAGE_BYTES: usize = 4 << 20;
 const CACHE_BYTES: usize = 64 << 20;

@@ -10,7 +10,7 @@ use super::free_space::FreeSpaceMonitor;
 use super::held::HeldSnapshots;
 use super::meta::Meta;
 use super::rows::{FilesReader, RowRules, RowsFiles};
-use super::salvage::SalvageFiles;
+use super::set_aside;
 use super::wal::Wal;
 use super::{Disk, guarded};
 use crate::effect::{Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord};
@@ -79,7 +79,8 @@ pub(super) struct WalWork<D: Disk> {
     pub(super) leases: StoreLeases,
     pub(super) wal_epoch: u64,
     pub(super) free_space: FreeSpaceMonitor,
-    pub(super) salvage: SalvageFiles,
+    /// The numbers of the last `StoreDone::SetAside`; `None` before the first look.
+    pub(super) set_aside: Option<Vec<u8>>,
     /// Length of the WAL when the last burst of writes was noticed.
     pub(super) burst_at: u64,
     /// How often the I/O thread was idle since then.
@@ -109,7 +110,7 @@ impl<D: Disk> WalThread<D> {
 impl<D: Disk> IoThread for WalThread<D> {
     type Effect = WalEffect;
 
-    /// Writes the salvaged lines first, and then all `Append`s as one group.
+    /// Writes all `Append`s as one group.
     fn perform(&mut self, effects: Vec<WalEffect>) -> Vec<StoreDone> {
         self.0.work(|work, done| work.perform(effects, done))
     }
@@ -135,14 +136,15 @@ impl<D: Disk> IoThread for WalThread<D> {
 
 impl<D: Disk> WalWork<D> {
     fn perform(&mut self, effects: Vec<WalEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
-        done.extend(self.salvage.append(&self.disk, &effects)?);
+        if self.set_aside.is_none() {
+            self.look_at_set_aside(done)?;
+        }
 
         let mut records: Vec<WalRecord> = Vec::with_capacity(effects.len());
         let mut others = Vec::new();
         for effect in effects {
             match effect {
                 WalEffect::Append(record) => records.push(record),
-                WalEffect::Salvage { .. } => {}
                 WalEffect::Trim { .. } | WalEffect::Lease(_) | WalEffect::Persist { .. } => others.push(effect),
             }
         }
@@ -162,7 +164,7 @@ impl<D: Disk> WalWork<D> {
 
         for effect in others {
             match effect {
-                WalEffect::Append(_) | WalEffect::Salvage { .. } => {}
+                WalEffect::Append(_) => {}
                 WalEffect::Trim { replay_from } => {
                     self.wal.release(&self.disk, replay_from)?;
                     self.free_space.flushed(replay_from);
@@ -191,7 +193,17 @@ impl<D: Disk> WalWork<D> {
 
     fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         done.extend(self.free_space.look(&self.disk)?.map(StoreDone::Space));
-        done.extend(self.salvage.measure(&self.disk)?);
+        self.look_at_set_aside(done)
+    }
+
+    /// Reports the directories that were set aside. While the store is open, they can only become fewer.
+    fn look_at_set_aside(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        if self.set_aside.as_ref().is_none_or(|numbers| !numbers.is_empty()) {
+            let numbers = set_aside::numbers(&self.disk)?;
+            if self.set_aside.replace(numbers.clone()).unwrap_or_default() != numbers {
+                done.push(StoreDone::SetAside { numbers });
+            }
+        }
         Ok(())
     }
 }

@@ -121,6 +121,15 @@ pub enum OpenError {
     /// others.
     #[error("`{file}` is damaged: {reason}")]
     Damaged { file: String, reason: String },
+    /// The files must be set aside, and the disk has no room for their replacement.
+    #[error(
+        "the outdated files take {needed_bytes} bytes, and only {free_bytes} are free for a second copy; free some space, or \
+         move the directory to another disk and start with an empty one (docs/runbooks/away-node.md#an-outdated-data-directory)"
+    )]
+    NoRoom { needed_bytes: u64, free_bytes: u64 },
+    /// The files must be set aside, and all names for that are taken.
+    #[error("files were set aside too often; export and delete the directories `set-aside-*`, and start again")]
+    SetAsideTooOften,
     /// The disk failed or is full. Repair it, or free some space, and start again.
     #[error("{0}")]
     Disk(StoreFailure),
@@ -198,7 +207,7 @@ impl<D: Disk> Engine<D> {
                 leases,
                 wal_epoch,
                 free_space,
-                salvage: Default::default(),
+                set_aside: None,
                 burst_at: 0,
                 idle_count: 0,
                 is_shrunk: false,

@@ -1,6 +1,6 @@
 //! Tombstone garbage collection: the pass in which a store purges the actors that have ended by the horizon.
 //!
-//! Shape: sweeps read the due rows of the complete partitions, chunk by chunk. A row of which nothing is left is removed. A row
+//! Shape: sweeps read the due rows of the settled partitions, chunk by chunk. A row of which nothing is left is removed. A row
 //! that becomes smaller is rewritten.
 //! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariant: a pass begins when everything that the store held before is in the rows. A row alone could lack a write that
@@ -91,10 +91,10 @@ impl Store {
         self.sweeper.purger.freed
     }
 
-    /// Returns the size of the store's salvage files.
+    /// Returns the numbers of the store's directories with files that were set aside.
     #[must_use]
-    pub const fn salvage_bytes(&self) -> u64 {
-        self.salvage_bytes
+    pub fn set_aside(&self) -> &[u8] {
+        &self.set_aside
     }
 
     /// Sets the barrier again after the store was reopened, if there was one.

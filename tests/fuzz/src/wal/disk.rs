@@ -5,7 +5,6 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::StorageBackend;
-use shoal_storage::CellId;
 use shoal_storage::engine::{Disk, FileDoubts, WalMode};
 
 #[derive(Clone, Debug, Default)]
@@ -73,7 +72,7 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    fn cell(&self, _: CellId) -> io::Result<Self> {
+    fn directory(&self, _: &str) -> io::Result<Self> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

@@ -29,7 +29,7 @@ use crate::days::{Cluster, Key, Kind, Outcome, Users};
 impl Scenario {
     /// Makes days short, spreads the faults of the mix over them, and lets nodes stay away.
     pub fn shorten_days(&mut self, dice: &mut Dice) {
-        self.tombstone_gc = GcConfig { day_ms: dice.pick(&[2_000, 3_000, 5_000]), away_days: dice.pick(&[1, 2]) };
+        self.tombstone_gc = GcConfig { day_ms: dice.pick(&[2_000, 3_000, 5_000]) };
         self.limits = Limits::default();
         self.rots = false;
         self.keyspaces.truncate(2);
@@ -105,7 +105,7 @@ impl Sim {
         let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
         let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
         let until = self.world.now.max(self.world.repair_deadline) + day * (u32::from(days) + 2) + ROUND_MAX;
-        while reports(self).iter().any(|report| report.horizon <= goal || report.behind_partitions > 0) {
+        while reports(self).iter().any(|report| report.horizon <= goal) {
             if self.world.now > until {
                 self.world.find("progress", format!("the horizon does not pass {goal:?}: {:?}", reports(self)));
                 return false;
@@ -115,17 +115,17 @@ impl Sim {
         true
     }
 
-    /// Splits the network for longer than the horizon waits. Among other faults, the horizon seldom moves that far.
+    /// Splits the network for a week without other faults, which could hold the horizon up by chance.
     /// Returns whether the horizon moves afterwards.
     fn split_for_days(&mut self, users: &mut Users) -> bool {
-        let GcConfig { day_ms, away_days } = self.scenario.tombstone_gc;
+        let GcConfig { day_ms } = self.scenario.tombstone_gc;
         let node = self.world.dice.index(self.scenario.nodes);
         let links = self.scenario.draw_split(&mut self.world.dice, node);
         self.world.act(Act::Stop(links.clone()));
         for key in (0..users.keys.len()).cycle().take(SPLIT_WRITES_COUNT) {
             users.add(self, key);
         }
-        self.run_for(Duration::from_millis((day_ms * (away_days + 5)) as u64));
+        self.run_for(Duration::from_millis(7 * day_ms as u64));
         self.world.act(Act::Free(links));
         (0..SPLIT_WRITES_COUNT / 2).for_each(|_| users.step(self));
         self.await_horizon(1)
@@ -135,12 +135,14 @@ impl Sim {
         if self.scenario.keeps_disks() && self.world.dice.percent(50) && !self.split_for_days(users) {
             return;
         }
-        // A node that has left is in no round, although it may still have hints.
-        if self.scenario.keeps_disks() && self.scenario.leavers.is_empty() {
-            users.hints_delivered();
-        }
         if self.scenario.keeps_disks() {
-            self.check_salvage(users);
+            users.require_all_acks();
+            for key in 0..users.keys.len() {
+                (0..TRIES_MAX).any(|_| users.read(self, key).is_some());
+            }
+            if self.world.metrics.contains_key("directories set aside") {
+                self.world.find("no damage", "a node has set its files aside, although no disk was replaced");
+            }
         }
         for key in (0..users.keys.len()).step_by(2) {
             (0..TRIES_MAX).any(|_| users.delete(self, key));
@@ -158,17 +160,6 @@ impl Sim {
         while let Some(fault) = self.unsettled(&users.keys) {
             if self.world.now > until {
                 return self.world.find("convergence", fault);
-            }
-        }
-    }
-
-    fn check_salvage(&mut self, users: &mut Users) {
-        for key in 0..users.keys.len() {
-            let Some(read) = (0..TRIES_MAX).find_map(|_| users.read(self, key)) else { continue };
-            match users.keys[key].check_salvage(&read.object, &self.world.salvaged("")) {
-                Ok(true) => self.world.count("keys with salvaged writes"),
-                Ok(false) => {}
-                Err(fault) => users.findings.push(fault),
             }
         }
     }
@@ -235,7 +226,7 @@ impl Sim {
         let (name, outcome) = match response {
             Some(Ok(ClientResponse::Written(written))) if written.weak => ("weak acks", Outcome::Weak),
             Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 => ("acks", Outcome::Acked),
-            Some(Ok(_)) => ("acks of fallbacks", Outcome::Hinted),
+            Some(Ok(_)) => ("acks of fallbacks", Outcome::Weak),
             Some(Err(RequestError::SessionExpired)) => ("writes refused", Outcome::Expired),
             Some(Err(error)) => (error.code(), Outcome::Unknown),
             None => ("writes unknown", Outcome::Unknown),

@@ -21,8 +21,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_storage::CellId;
-use shoal_storage::engine::cells::directory_name;
 use shoal_storage::engine::{Disk, FileDoubts, WalMode};
 
 pub use self::file::SimFile;
@@ -406,9 +404,9 @@ impl Disk for SimDisk {
         WalMode::Synced
     }
 
-    fn cell(&self, cell: CellId) -> io::Result<Self> {
+    fn directory(&self, name: &str) -> io::Result<Self> {
         self.state().alive()?;
-        let prefix = self.full(&format!("{}/", directory_name(cell)));
+        let prefix = self.full(&format!("{name}/"));
         Ok(Self { state: Arc::clone(&self.state), prefix })
     }
 

@@ -343,7 +343,7 @@ impl Application<'_> {
             (Awaited::HotWrite(index, bound), response) => self.on_hot_written(index, bound, response),
             (Awaited::Read(index), Some(Ok(ClientResponse::Got(got)))) => {
                 let object = Object::decode(&got.object).expect("nodes send canonical objects");
-                self.reads.push((index, Window { time, horizon: got.horizon }, got.object));
+                self.reads.push((index, Window { time }, got.object));
                 self.write(
                     index,
                     &Observed { object, contexts: vec![got.context] },
@@ -351,7 +351,7 @@ impl Application<'_> {
                 );
             }
             (Awaited::Page(search), Some(Ok(ClientResponse::Page(page)))) if page.complete => {
-                self.on_page(search, Window { time, horizon: page.horizon }, page);
+                self.on_page(search, Window { time }, page);
             }
             (Awaited::Page(search), _) => {
                 world.count("pages failed");

@@ -60,6 +60,7 @@ impl Stage {
 
     /// Asks for a layout without a node, and does not wait for it.
     pub fn begin_leave(&mut self, node: usize) {
+        self.0.admin.forget_session();
         assert!(self.0.let_leave(0, node));
     }
 
@@ -175,12 +176,6 @@ impl Stage {
             Some(Ending::Response(Ok(response))) => response,
             other => panic!("{other:?} instead of a response"),
         }
-    }
-
-    /// Returns the number of rows in the salvage files of all nodes: those that are lost, and those that are unsure.
-    #[must_use]
-    pub fn salvaged_counts(&self) -> [usize; 2] {
-        [".lost", ".unsure"].map(|part| self.0.world.salvaged(part).lines().count())
     }
 
     /// Writes a key through a node.

@@ -431,6 +431,7 @@ impl World {
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
                 // Simulated clients keep their own clocks.
                 Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {}
+                Effect::SetAside { is_refilled } => self.plan_set_aside(node, is_refilled),
                 Effect::Store { cell, effect } => self.store(node, cell, effect),
             }
         }

@@ -52,14 +52,13 @@ pub(crate) struct Key {
     items_of: [Items; 3],
     sent: Written,
     acked: Written,
-    hinted: Written,
     weak: Written,
 }
 
 impl Key {
     pub(crate) fn new(place: Place, spec: KeyspaceSpec, kind: Kind) -> Self {
-        let (items_of, sent, acked, hinted, weak) = Default::default();
-        Self { place, spec, kind, items_of, sent, acked, hinted, weak }
+        let (items_of, sent, acked, weak) = Default::default();
+        Self { place, spec, kind, items_of, sent, acked, weak }
     }
 
     /// Returns an operation that adds a new item; `None` if all are used.
@@ -114,7 +113,6 @@ impl Key {
     pub(super) fn note(&mut self, change: &Change, outcome: Outcome) {
         let known = match outcome {
             Outcome::Acked => Some(&mut self.acked),
-            Outcome::Hinted => Some(&mut self.hinted),
             Outcome::Weak => Some(&mut self.weak),
             Outcome::Expired | Outcome::Unknown => None,
         };
@@ -124,10 +122,10 @@ impl Key {
         }
     }
 
-    /// From now on, reads must also show the writes for which fallbacks have stood in.
-    pub(super) const fn hints_delivered(&mut self) {
-        self.acked.added |= self.hinted.added;
-        self.acked.removed |= self.hinted.removed;
+    /// From now on, reads must also show the writes with weak acks, and with those of fallbacks.
+    pub(super) const fn require_all_acks(&mut self) {
+        self.acked.added |= self.weak.added;
+        self.acked.removed |= self.weak.removed;
     }
 
     /// Returns the items that a reader of `object` sees.
@@ -147,18 +145,6 @@ impl Key {
         fault.map_or(Ok(()), |(what, items)| Err(format!("items {items:#x} of {:?} {what}: {object:?}", self.place)))
     }
 
-    /// Checks that each addition with any kind of ack is in `object`, or in the lines of the salvage files. Returns whether
-    /// some are only there.
-    pub(crate) fn check_salvage(&self, object: &Object, lines: &str) -> Result<bool, String> {
-        let name = format!("{:?} ", self.place);
-        let saved = lines.lines().filter_map(|line| line.split_once(&name)?.1.parse::<Items>().ok());
-        let missing = (self.weak.added | self.hinted.added) & !self.sent.removed & !self.items(object);
-        match saved.fold(missing, |missing, saved| missing & !saved) {
-            0 => Ok(missing != 0),
-            lost => Err(format!("items {lost:#x} of {:?} are neither present nor saved: {object:?}", self.place)),
-        }
-    }
-
     fn draw_field(&self, dice: &mut Dice) -> Kind {
         if self.kind == Kind::Map { dice.pick(&Kind::ALL[..3]) } else { self.kind }
     }
@@ -169,11 +155,6 @@ impl Key {
         }
         Operation::MapUpdate { field: format!("{kind:?}"), operation: Box::new(operation) }
     }
-}
-
-/// Returns the line of a salvage file: the key and its items.
-pub(crate) fn record_lines(place: &Place, view: &View, _: u64) -> Option<String> {
-    Some(format!("{place:?} {}\n", items(view)))
 }
 
 fn items(view: &View) -> Items {

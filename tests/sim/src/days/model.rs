@@ -1,7 +1,7 @@
 //! A model of tombstone GC: three replicas of one key, with real objects and sessions, and without nodes.
 //!
 //! Shape: a round is one step, and so is each anti-entropy exchange. Writes can arrive late, and each replica purges at
-//! a time of its own. A replica that is left out of a round is behind until it takes over.
+//! a time of its own. A replica can be restored from a copy, which is set aside if it is from before the horizon.
 
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
@@ -22,8 +22,8 @@ pub enum Mutant {
     ActorsLive,
     /// A round compares nothing.
     NoAntiEntropy,
-    /// A replica that was left out of a round goes on like the others.
-    NeverBehind,
+    /// A copy from before the horizon keeps its row.
+    KeepsOutdated,
     /// A replica removes a row as soon as it shows nothing.
     PurgesAtOnce,
     /// Clients are not told the horizon.
@@ -81,21 +81,22 @@ struct Model {
 #[derive(Debug, Default)]
 struct Replica {
     row: Object,
-    is_behind: bool,
+    /// An earlier row, with the horizon of its time.
+    copy: (Object, Day),
 }
 
 impl Model {
     /// Lets the replicas do one random thing.
     fn step(&mut self) {
-        let [a, b, c] = self.dice.shuffled(vec![0, 1, 2])[..] else { unreachable!("there are three replicas") };
+        let [a, b] = self.quorum();
         match self.dice.index(8) {
             0 if !self.late.is_empty() => {
                 let (to, delta) = self.late.swap_remove(self.dice.index(self.late.len()));
                 self.apply(to, &delta);
             }
             1 => self.exchange(a, b),
-            2 => self.settle(&[a, b]),
-            3 => self.settle(&[a, b, c]),
+            2 => self.restore(a),
+            3 | 4 => self.settle(),
             _ => self.purge(a),
         }
     }
@@ -103,30 +104,37 @@ impl Model {
     /// Lets all actors end, and all replicas purge them. Returns whether the replicas are equal.
     fn rest(&mut self) -> bool {
         self.calendar.today = self.calendar.today.plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS + 2);
-        self.exchange_all(&[0, 1, 2]);
-        self.settle(&[0, 1, 2]);
+        self.exchange_all();
+        self.settle();
         (0..3).for_each(|replica| self.purge(replica));
-        self.exchange_all(&[0, 1, 2]);
+        self.exchange_all();
         self.replicas.iter().all(|replica| replica.row == self.replicas[0].row)
     }
 
     /// Runs a round, if it is possible.
-    fn settle(&mut self, members: &[usize]) {
-        if self.calendar.horizon == self.calendar.closed() || members.iter().any(|at| self.replicas[*at].is_behind) {
+    fn settle(&mut self) {
+        if self.calendar.horizon == self.calendar.closed() {
             return;
         }
         if self.mutant != Some(Mutant::NoAntiEntropy) {
-            self.exchange_all(members);
+            self.exchange_all();
         }
         self.calendar.horizon = self.calendar.closed();
-        for (at, replica) in self.replicas.iter_mut().enumerate() {
-            replica.is_behind = !members.contains(&at) && self.mutant != Some(Mutant::NeverBehind);
-        }
+    }
+
+    /// Starts a replica from its last copy, lets it catch up, and copies it again. It has no write that the others lack.
+    fn restore(&mut self, at: usize) {
+        self.exchange_all();
+        let (copy, horizon) = std::mem::take(&mut self.replicas[at].copy);
+        let is_kept = horizon == self.calendar.horizon || self.mutant == Some(Mutant::KeepsOutdated);
+        self.replicas[at].row = if is_kept { copy } else { Object::default() };
+        self.exchange_all();
+        self.replicas[at].copy = (self.replicas[at].row.clone(), self.calendar.horizon);
     }
 
     fn purge(&mut self, at: usize) {
-        let Replica { row, is_behind } = &mut self.replicas[at];
-        if *is_behind || self.calendar.horizon.is_none() {
+        let row = &mut self.replicas[at].row;
+        if self.calendar.horizon.is_none() {
             return;
         }
         // A store reads the row in each pass from its day on, and in none before.
@@ -142,20 +150,15 @@ impl Model {
         }
     }
 
-    fn exchange_all(&mut self, members: &[usize]) {
-        members.iter().for_each(|a| members.iter().for_each(|b| self.exchange(*a, *b)));
+    fn exchange_all(&mut self) {
+        for (here, there) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            self.exchange(here, there);
+        }
     }
 
-    /// Makes two replicas equal. If `here` is behind, it takes over.
+    /// Makes two replicas equal.
     fn exchange(&mut self, here: usize, there: usize) {
-        if self.replicas[there].is_behind {
-            return;
-        }
-        let mut known = self.replicas[there].row.clone();
-        if std::mem::take(&mut self.replicas[here].is_behind) && known != self.replicas[here].row {
-            known.purge(self.calendar.horizon);
-        }
-        self.repair(&merge(&self.replicas[here].row, &known), [here, there]);
+        self.repair(&merge(&self.replicas[here].row, &self.replicas[there].row), [here, there]);
     }
 
     fn repair(&mut self, merged: &Object, replicas: [usize; 2]) {
@@ -167,10 +170,10 @@ impl Model {
         }
     }
 
-    /// Returns two replicas that are not behind.
+    /// Returns two replicas.
     fn quorum(&mut self) -> [usize; 2] {
-        let in_step = self.dice.shuffled((0..3).filter(|at| !self.replicas[*at].is_behind).collect());
-        [in_step[0], in_step[1]]
+        let replicas = self.dice.shuffled(vec![0, 1, 2]);
+        [replicas[0], replicas[1]]
     }
 
     fn has_ended(&self, delta: &Object) -> bool {

@@ -62,8 +62,8 @@ impl Users {
     }
 
     /// Notes that all hints have reached their holders.
-    pub(crate) fn hints_delivered(&mut self) {
-        self.keys.iter_mut().for_each(Key::hints_delivered);
+    pub(crate) fn require_all_acks(&mut self) {
+        self.keys.iter_mut().for_each(Key::require_all_acks);
     }
 
     /// Reads a key, and checks the response. Some responses are merged into the copy, which is checked, too.

@@ -33,16 +33,14 @@ pub enum Incident {
     Fenced,
     /// The walking side gets its last writes, and becomes a past owner.
     GivenAway,
-    /// The peer purges deleted values, and the walking side is behind.
+    /// Both sides purge deleted values.
     Horizon,
-    /// The peer of a take-over loses rows, and is no longer complete.
-    Incomplete,
-    /// The peer of a take-over has unreadable rows from the start.
+    /// The peer has unreadable rows from the start.
     Rot,
 }
 
 impl Incident {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 10] = [
         Self::Crash(0),
         Self::Crash(1),
         Self::Wipe,
@@ -52,7 +50,6 @@ impl Incident {
         Self::Fenced,
         Self::GivenAway,
         Self::Horizon,
-        Self::Incomplete,
         Self::Rot,
     ];
 }
@@ -71,9 +68,9 @@ struct WalkHistory {
 pub fn run(seed: u64, incident: Incident, broken: Option<Rule>) -> Result<(), String> {
     Rule::break_only(broken);
     let mut history = WalkHistory::draw(Dice::new(seed));
-    let is_doomed = matches!(incident, Incident::Incomplete | Incident::Rot);
+    let is_doomed = incident == Incident::Rot;
     if is_doomed {
-        history.begin_take_over(incident);
+        history.rot();
     }
     history.replicas.connect(0);
 
@@ -89,7 +86,7 @@ pub fn run(seed: u64, incident: Incident, broken: Option<Rule>) -> Result<(), St
         } else if history.replicas.dice.percent(10) {
             history.disturb();
         } else if !history.replicas.step(until) {
-            return if is_doomed { history.check(false) } else { Err("the walk does not end".into()) };
+            return if is_doomed { Ok(()) } else { Err("the walk does not end".into()) };
         }
     }
     history.check(incident == Incident::Horizon && at_page.is_none())
@@ -117,29 +114,25 @@ impl WalkHistory {
             }
         }
         for side in sides {
-            side.set_horizon(FIRST_HORIZON, false);
+            side.set_horizon(FIRST_HORIZON);
             side.settle();
         }
         Self { replicas, keys, owed }
     }
 
-    /// The take-over may never end, but it must drop nothing that the peer has had, too.
-    fn begin_take_over(&mut self, incident: Incident) {
-        let [theirs, ours] = std::mem::take(&mut self.owed);
-        self.owed[0] = ours.into_iter().zip(theirs).map(|(a, b)| if a == b { a } else { Object::default() }).collect();
-        if incident == Incident::Rot {
-            let peer = &mut self.replicas.sides[1];
-            peer.flush();
-            peer.settle();
-            let disk = peer.disk.copy();
-            let file = disk.bytes("rows.redb");
-            for (_, value) in self.owed[0].iter().flat_map(Object::siblings).step_by(3).take(3) {
-                let is_there = |at: &usize| file[*at] == value.bytes[0] && file[*at..].starts_with(&value.bytes);
-                (0..file.len()).filter(is_there).for_each(|at| disk.flip("rows.redb", at + 1, 0));
-            }
-            self.replicas.restart(1, disk);
+    /// The walk may never end, but it must not be clean without the damaged rows.
+    fn rot(&mut self) {
+        self.owed[1].clear();
+        let peer = &mut self.replicas.sides[1];
+        peer.flush();
+        peer.settle();
+        let disk = peer.disk.copy();
+        let file = disk.bytes("rows.redb");
+        for (_, value) in self.owed[0].iter().flat_map(Object::siblings).step_by(3).take(3) {
+            let is_there = |at: &usize| file[*at] == value.bytes[0] && file[*at..].starts_with(&value.bytes);
+            (0..file.len()).filter(is_there).for_each(|at| disk.flip("rows.redb", at + 1, 0));
         }
-        (0..2).for_each(|side| self.replicas.sides[side].set_horizon(NEXT_HORIZON, side == 0));
+        self.replicas.restart(1, disk);
     }
 
     fn disturb(&mut self) {
@@ -199,17 +192,11 @@ impl WalkHistory {
                 self.replicas.hold(0, true);
             }
             Incident::Horizon => {
-                self.replicas.sides[1].purge(DELETED);
-                self.owed[0][2 * KEYS_COUNT..3 * KEYS_COUNT].fill(Object::default());
-                self.owed[1].fill(Object::default());
-                self.write_owed(0);
-                (0..2).for_each(|side| self.replicas.sides[side].set_horizon(NEXT_HORIZON, side == 0));
-            }
-            Incident::Incomplete => {
-                let peer = &mut self.replicas.sides[1];
-                peer.purge(KEYSPACES[3]);
-                peer.conduct.is_incomplete = true;
-                peer.end_snapshots();
+                for (side, owed) in self.replicas.sides.iter_mut().zip(&mut self.owed) {
+                    side.purge(DELETED);
+                    side.set_horizon(NEXT_HORIZON);
+                    owed[2 * KEYS_COUNT..3 * KEYS_COUNT].fill(Object::default());
+                }
             }
             Incident::Rot => {}
         }

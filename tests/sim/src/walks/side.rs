@@ -45,7 +45,6 @@ pub struct Side {
 #[derive(Debug, Default)]
 pub struct Conduct {
     pub is_catching_up: bool,
-    pub is_incomplete: bool,
     pub is_purging: bool,
     pub refuses_ingests: bool,
     pub refused_key: Option<Place>,
@@ -105,9 +104,9 @@ impl Side {
         self.purge(keyspace);
     }
 
-    pub fn set_horizon(&mut self, horizon: Day, is_behind: bool) {
+    pub fn set_horizon(&mut self, horizon: Day) {
         self.horizon = horizon;
-        self.tell(RepairInput::Horizon { horizon, behind: is_behind.then(partition).into_iter().collect() });
+        self.tell(RepairInput::Horizon(horizon));
     }
 
     pub fn end_snapshots(&mut self) {
@@ -140,8 +139,8 @@ impl Side {
                 RepairEffect::Ingest { request_id, .. } if self.conduct.refuses_ingests => {
                     self.respond((self.index, request_id), PeerResponse::Refused(Refusal::NotSynced));
                 }
-                RepairEffect::Ingest { request_id, partition, rows } => {
-                    let id = self.replica.ingest(partition, rows).expect("the store serves");
+                RepairEffect::Ingest { request_id, rows, .. } => {
+                    let id = self.replica.ingest(rows).expect("the store serves");
                     self.ingests.insert(id, request_id);
                     self.take_effects(Vec::new());
                 }
@@ -173,13 +172,12 @@ impl Side {
                 self.respond(from, PeerResponse::Refused(Refusal::OtherEpoch));
             }
             WalkMessage::Request(from, _, PeerRequest::Repair(request)) => {
-                let Conduct { is_catching_up, is_incomplete, is_purging, .. } = self.conduct;
+                let Conduct { is_catching_up, is_purging, .. } = self.conduct;
                 self.pages_count += u64::from(from.0 != self.index && matches!(request, RepairRequest::Page(_)));
-                let all_if = |is_so: bool| request.partitions().iter().copied().filter(|_| is_so).collect();
-                let (shown, complete) = (all_if(from.0 == self.index || !is_catching_up), all_if(!is_incomplete));
+                let shown =
+                    request.partitions().iter().copied().filter(|_| from.0 == self.index || !is_catching_up).collect();
                 let walking = self.repair.walking(NodeId(from.0 as u64));
-                let effects =
-                    self.server.handle_request(self.now, from, request, Shown { shown, complete, walking, is_purging });
+                let effects = self.server.handle_request(self.now, from, request, Shown { shown, walking, is_purging });
                 effects.into_iter().for_each(|effect| self.serve(effect));
             }
             WalkMessage::Request(from, _, PeerRequest::Replica(request))

@@ -7,8 +7,8 @@ use shoal_storage::rules::Rule;
 
 #[test]
 fn the_ledger_sees_each_mutant_of_the_model() {
-    use model::Mutant::{ActorsLive, NeverBehind, NoAntiEntropy, NoHorizon, PurgesAtOnce, ResetsAll};
-    for mutant in [ActorsLive, NoAntiEntropy, NeverBehind, PurgesAtOnce, NoHorizon, ResetsAll] {
+    use model::Mutant::{ActorsLive, KeepsOutdated, NoAntiEntropy, NoHorizon, PurgesAtOnce, ResetsAll};
+    for mutant in [ActorsLive, NoAntiEntropy, KeepsOutdated, PurgesAtOnce, NoHorizon, ResetsAll] {
         let is_seen = |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
         crate::search(mutant, 2_000, is_seen);
     }
@@ -31,8 +31,9 @@ fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
 }
 
 #[test]
-fn dropping_a_weak_write_without_saving_it_is_seen() {
-    let options = Options { days: true, mix: true, mutant: Some(Mutant::Breaks(Rule::Salvages)), ..Options::default() };
-    let loses_write = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("nor saved"));
-    crate::search(Rule::Salvages, 200, loses_write);
+fn a_horizon_that_moves_without_a_member_is_seen() {
+    let options =
+        Options { days: true, mix: true, mutant: Some(Mutant::Breaks(Rule::AllMembersSettle)), ..Options::default() };
+    let loses_write = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("are lost"));
+    crate::search(Rule::AllMembersSettle, 200, loses_write);
 }

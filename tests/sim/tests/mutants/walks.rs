@@ -22,8 +22,7 @@ rules! {
     continuing_a_walk_with_another_store_is_seen: WalksBelongToStores, Incident::Wipe;
     a_clean_walk_without_the_acks_of_the_peer_is_seen: PushesAreSynced, Incident::GivenAway;
     handing_over_by_a_walk_from_before_the_last_write_is_seen: HandsOverByLaterWalks, Incident::GivenAway;
-    taking_a_damaged_row_for_deleted_is_seen: DamageProvesNoAbsence, Incident::Rot;
-    taking_over_from_a_holder_that_was_complete_earlier_is_seen: SourcesStayComplete, Incident::Incomplete;
+    taking_a_damaged_row_for_absent_is_seen: DamageProvesNoAbsence, Incident::Rot;
     continuing_a_walk_after_a_loss_here_is_seen: LossesHereEndWalks, Incident::Loss(0);
     continuing_a_walk_after_a_loss_at_the_peer_is_seen: LossesThereEndWalks, Incident::Loss(1);
     continuing_a_walk_under_a_new_horizon_is_seen: HorizonsEndWalks, Incident::Horizon;

@@ -208,7 +208,7 @@ fn backups_follow_a_partition_through_changes_of_the_layout() {
 
 #[test]
 fn an_increment_has_a_deletion_whose_tombstone_was_purged() {
-    let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000, away_days: 3 });
+    let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000 });
     stage.purge(0);
     let mut cluster = BackedUp::begun(stage);
     cluster.write(0, Operation::Delete).stage.purge(2);

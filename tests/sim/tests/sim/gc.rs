@@ -3,6 +3,7 @@
 //! More histories: `cargo run -p shoal-sim --bin model -- 0 --count 1000000`, and the same with
 //! `--bin sim -- 0 --count 1000 --days`.
 
+mod outdated;
 mod splits;
 mod year;
 
@@ -12,7 +13,7 @@ use shoal_core::gc::GcConfig;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::healing::AwaitedMember;
-use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
+use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::{Act, Talk};
@@ -23,7 +24,7 @@ use shoal_storage::rules::Rule;
 use shoal_testkit::tier;
 
 const DAY_S: u64 = 5;
-const DAYS: GcConfig = GcConfig { day_ms: DAY_S as usize * 1_000, away_days: 3 };
+const DAYS: GcConfig = GcConfig { day_ms: DAY_S as usize * 1_000 };
 /// Days after which all sessions of today have ended.
 const SESSION_DAYS: u16 = Actor::BIND_DAYS + Actor::REPEAT_DAYS;
 /// Enough keys for each set of three nodes out of five to hold one.
@@ -116,28 +117,21 @@ fn a_counter_keeps_its_value_and_purges_its_visitors() {
 }
 
 #[test]
-fn one_dead_node_of_five_is_named_and_then_left_out() {
+fn one_dead_node_of_five_is_named_and_awaited_until_it_is_removed() {
     let (mut stage, keyspace) = cluster(5, USUAL);
     stage.write(keyspace, KEYS, None);
     stage.act(Act::Crash(4));
     let last_day = stage.gc(0).today;
     delete(&mut stage, keyspace, KEYS);
 
-    while stage.gc(0).today <= last_day.plus(1) {
-        stage.pause(1);
-    }
+    stage.pause(12 * DAY_S);
     let report = stage.gc(0);
-    assert!(report.horizon < last_day, "{report:?}");
-    assert_eq!(
-        report.awaited,
-        [AwaitedMember { node: stage.id(4), away_days: 1, left_out_in_days: Some(2), is_needed: false }]
-    );
+    assert!(report.horizon < last_day && report.waiting_days >= 8, "{report:?}");
+    assert_eq!(report.awaited, [AwaitedMember { name: "node-4".into(), is_reachable: false }]);
+    assert!(stage.warnings(0).contains("`shoal cluster remove node-4`"));
 
-    while stage.gc(0).horizon < last_day {
-        stage.pause(1);
-    }
-    assert_eq!(stage.gc(0).today, last_day.plus(4), "the node was away for three whole days");
-    stage.purge(0);
+    stage.remove(4, false).unwrap();
+    stage.purge(1);
     assert_eq!(stage.sum("tombstones"), 0);
 }
 
@@ -170,101 +164,30 @@ fn a_node_does_not_copy_back_the_partitions_that_it_has_dropped() {
 }
 
 #[test]
-fn rows_that_have_returned_to_a_dropped_partition_are_dropped_at_a_later_horizon() {
+fn rows_that_have_returned_to_a_dropped_partition_are_dropped_again() {
     Rule::break_only(Some(Rule::CopiesNothingBack));
     let mut stage = cluster_after_a_late_handover();
-    assert!(stage.sum("live_rows") > 3 * KEYS.len() as u64);
-
     Rule::break_only(None);
     stage.purge(3);
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
-/// A node returns after values that it holds were deleted and purged. At first it cannot take over.
-fn a_returning_node_brings_nothing_back() -> bool {
-    let (mut stage, keyspace) = cluster(3, USUAL);
-    stage.write(keyspace, KEYS, None);
-    stage.pause(1);
-    stage.act(Act::Crash(2));
-    delete(&mut stage, keyspace, 1..KEYS.end);
-    stage.purge(1);
-
-    stage.act(Act::Hush(2, Talk::Repair));
-    stage.act(Act::Boot(2));
-    stage.pause(DAY_S);
-    let is_shown = |stage: &mut Stage, key| stage.read_through(2, keyspace, key).is_ok_and(|read| !read.is_vacant());
-    let shown_at_once = KEYS.filter(|key| is_shown(&mut stage, *key)).count();
-    assert!(stage.warnings(2).contains("has missed tombstone GC"));
-
-    stage.act(Act::Hear(2));
-    stage.purge(1);
-    (shown_at_once, stage.sum("live_rows"), stage.sum("tombstones")) == (1, 3, 0)
-}
-
-/// Two nodes that alone have some acknowledged writes stay away.
-fn writes_on_absent_nodes_survive() -> bool {
-    let (mut stage, keyspace) = cluster(5, USUAL);
-    stage.act(Act::Crash(2));
-    stage.write(keyspace, KEYS, None);
-    act_on(&mut stage, Act::Crash, &[3, 4]);
-    stage.act(Act::Boot(2));
-    stage.pause(10 * DAY_S);
-
-    act_on(&mut stage, Act::Boot, &[3, 4]);
-    stage.purge(1);
-    shown_count(&mut stage, keyspace) == KEYS.len()
-}
-
-/// The only primary that has a write stays away, and the hints cannot reach their targets for days.
-fn hinted_writes_survive() -> bool {
-    let (mut stage, keyspace) = cluster(4, SLOPPY);
-    act_on(&mut stage, Act::Crash, &[1, 2]);
-    stage.write(keyspace, KEYS, None);
-    stage.act(Act::Hush(0, Talk::Handoff));
-    // The fallback restarts, because it would otherwise compare nothing with a peer that has returned before its hints.
-    act_on(&mut stage, Act::Crash, &[0, 3]);
-    act_on(&mut stage, Act::Boot, &[0, 1, 2]);
-    stage.pause(10 * DAY_S);
-
-    stage.act(Act::Hear(0));
-    stage.purge(1);
-    shown_count(&mut stage, keyspace) == KEYS.len()
-}
-
-/// A fallback returns with hints of values that were deleted and purged.
+/// A fallback cannot deliver its hints until their values were deleted days ago.
 fn old_hints_bring_nothing_back() -> bool {
     let (mut stage, keyspace) = cluster(5, SLOPPY);
     act_on(&mut stage, Act::Crash, &[1, 2]);
     stage.pause(DAY_S);
     stage.write(keyspace, KEYS, None);
-    stage.act(Act::Crash(4));
+    stage.act(Act::Hush(4, Talk::Handoff));
     act_on(&mut stage, Act::Boot, &[1, 2]);
-    stage.purge(1);
+    stage.pause(20 * DAY_S);
     delete(&mut stage, keyspace, KEYS);
-    stage.purge(1);
+    stage.pause(8 * DAY_S);
 
-    stage.act(Act::Boot(4));
+    stage.act(Act::Hear(4));
+    stage.pause(12 * DAY_S);
     stage.purge(1);
     shown_count(&mut stage, keyspace) == 0
-}
-
-/// Two nodes of five replicas return. One has the values, and can compare them only with the other, which has none.
-fn values_survive_anti_entropy_with_an_empty_replica() -> bool {
-    let (mut stage, keyspace) = cluster(5, KeyspaceSpec { class: ReplicationClass { n: 5, r: 0, w: 0 }, ..USUAL });
-    stage.act(Act::Crash(3));
-    stage.write(keyspace, KEYS, None);
-    stage.pause(1);
-    stage.act(Act::Crash(4));
-    stage.purge(1);
-
-    stage.act(Act::Hush(3, Talk::Handoff));
-    act_on(&mut stage, |node| Act::Hush(node, Talk::Repair), &[0, 1, 2]);
-    act_on(&mut stage, Act::Boot, &[3, 4]);
-    stage.pause(12 * DAY_S);
-    let copies_count = stage.sum("live_rows");
-    act_on(&mut stage, Act::Hear, &[0, 1, 2, 3]);
-    stage.purge(1);
-    copies_count >= 4 * KEYS.len() as u64 && shown_count(&mut stage, keyspace) == KEYS.len()
 }
 
 /// A replica misses deletes, and neither hinted handoff nor anti-entropy reaches it for days.
@@ -300,12 +223,6 @@ macro_rules! scripts {
 pub(crate) use scripts;
 
 scripts! {
-    a_node_that_was_left_out_shows_nothing_until_it_has_taken_over:
-        a_returning_node_brings_nothing_back needs BehindWaits, TakesOver;
-    nothing_is_purged_while_all_holders_of_a_write_are_away: writes_on_absent_nodes_survive needs EnoughHolders;
-    a_day_stays_open_until_its_hints_are_delivered: hinted_writes_survive needs HintsFirst;
-    hints_lose_the_values_of_purged_actors: old_hints_bring_nothing_back needs HintsAreSifted;
-    a_node_takes_over_only_from_a_complete_holder:
-        values_survive_anti_entropy_with_an_empty_replica needs TakesFromComplete;
+    a_day_stays_open_until_its_hints_are_delivered: old_hints_bring_nothing_back needs HintsFirst;
     a_day_is_settled_only_by_anti_entropy: a_replica_that_missed_deletes_brings_nothing_back needs SettlesByAntiEntropy;
 }

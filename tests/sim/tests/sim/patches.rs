@@ -60,7 +60,7 @@ fn a_delete_or_whole_write_is_refused_if_too_few_replicas_are_alive_for_its_read
 
 #[test]
 fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_writer_has_ended() {
-    let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000, away_days: 3 });
+    let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000 });
     let docs = stage.create_as("docs", KeyspaceSpec { conflict: Conflict::DeleteWins, ..USUAL });
     stage.purge(0);
     (0..2).for_each(|key| stage.operate(0, docs, key, creation()).unwrap());

@@ -13,6 +13,7 @@ mod failure;
 mod order;
 mod reading;
 mod repair;
+mod set_aside;
 mod space;
 mod wal;
 mod watching;

@@ -86,11 +86,6 @@ impl<T: Copy> Leases<T> {
         self.count_confirmations(now, view, out);
     }
 
-    /// Returns whether a node has confirmed the present leases, and so knows no later state of these stores.
-    pub(crate) fn is_confirmed_by(&self, node: NodeId) -> bool {
-        self.confirmation.as_ref().is_some_and(|confirmation| confirmation.confirmed_by.contains(&node))
-    }
-
     /// Asks the nodes again that have not responded in time.
     pub(super) fn tick(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
         if self.next_deadline().is_none_or(|at| at > now) {

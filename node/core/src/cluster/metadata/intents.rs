@@ -38,6 +38,8 @@ pub enum IntentCommand {
         /// Only stage the change, until a commit.
         staged: bool,
     },
+    /// Let a node that is down leave. Tombstone GC does not wait for it any more.
+    Remove(NodeId),
     /// Publish all staged changes.
     Commit,
     /// Reassign the data of nodes whose stores are lost. No step waits for these stores any more.
@@ -68,6 +70,7 @@ impl IntentCommand {
         matches!(
             self,
             Self::Set { .. }
+                | Self::Remove(_)
                 | Self::Commit
                 | Self::SetLimits(..)
                 | Self::SetPolicy(_)
@@ -325,6 +328,10 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
             let roles = BTreeMap::from([(node, changed(node, change, state, peers)?)]);
             assign(roles, if staged { When::AtCommit } else { When::Now }, state)
         }
+        IntentCommand::Remove(node) => {
+            may_leave(node, state)?;
+            remove(&[node], When::Now, state, peers)
+        }
         IntentCommand::Commit if state.staged().is_empty() => Err(refused("nothing is staged")),
         IntentCommand::Commit => assign(state.staged().clone(), When::Now, state),
         IntentCommand::AcceptLoss(stores) if stores.is_empty() => Err(refused("there is no loss to accept")),
@@ -334,17 +341,32 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         }
         IntentCommand::GiveUp { nodes } => {
             let gone: Vec<Actor> = nodes.iter().filter_map(|node| state.incarnation(*node)).collect();
-            let leaving = RoleChange { leaving: Some(true), ..RoleChange::default() };
-            let role = |&node: &NodeId| Ok((node, changed(node, leaving.clone(), state, peers)?));
-            let roles = nodes.iter().map(role).collect::<Result<_, RequestError>>()?;
             if gone.is_empty() {
-                return assign(roles, When::Now, state);
+                return remove(&nodes, When::Now, state, peers);
             }
-            assign(roles, When::Unconditionally, state)?;
+            remove(&nodes, When::Unconditionally, state, peers)?;
             state.given_up.extend(&gone);
             Ok(Sought::GivenUp(gone))
         }
     }
+}
+
+/// Publishes a layout without these nodes, and releases them from tombstone GC.
+fn remove(
+    nodes: &[NodeId],
+    when: When,
+    state: &mut MetadataState,
+    peers: &MetadataPeers,
+) -> Result<Sought, RequestError> {
+    let mut roles = BTreeMap::new();
+    for &node in nodes {
+        roles.insert(node, changed(node, RoleChange { leaving: Some(true), ..RoleChange::default() }, state, peers)?);
+    }
+    let sought = assign(roles.clone(), when, state)?;
+    for (node, role) in roles {
+        state.stability.release(node, role.revision);
+    }
+    Ok(sought)
 }
 
 /// Stages or publishes roles.

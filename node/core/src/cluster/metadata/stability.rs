@@ -4,10 +4,11 @@
 //! Shape: every field is merged by taking the greater value. The module `gc` decides what to write.
 //! Source: docs/design/tombstone-gc.md.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use shoal_protocol::id::{Actor, NodeId, ReplicationClass};
+use shoal_protocol::id::{Actor, LayoutId, NodeId};
+use shoal_protocol::layout::Layout;
 use shoal_protocol::time::{Calendar, Day, WallTime};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,26 +36,21 @@ pub struct NotedTime {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Horizon {
     pub day: Day,
-    /// The stores of the round. All others are behind.
-    pub stores: BTreeSet<Actor>,
-    /// The replication classes of the round. Other classes have no writes from before it.
-    pub classes: BTreeSet<ReplicationClass>,
-    /// For each member, its last round among those that have led to this horizon. Stores that run from old copies know
-    /// nothing of the rounds after the copy.
-    pub last_rounds: BTreeMap<NodeId, (Day, RoundId)>,
+    /// The revision of each node's role in the layout of the round.
+    pub revisions: BTreeMap<NodeId, u32>,
 }
 
 /// How far one member has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberProgress {
-    /// The latest day on which the member was running.
-    pub seen: Day,
     /// The latest day for which the member is ready, because the day before has lasted for the length of a day.
     pub ready: Day,
-    /// The latest day that the member has closed, with the store that has closed it.
-    pub closed: Option<(Day, Actor)>,
+    /// The latest day that the member has closed, with its store and the layout at that time.
+    pub closed: Option<(Day, Actor, LayoutId)>,
     /// The latest day that the member has settled, with the round in which it has.
     pub settled: Option<(Day, RoundId)>,
+    /// The revision of a role without partitions, under which the node has handed everything over or was removed.
+    pub released: Option<u32>,
 }
 
 /// Names the conditions of a round: the horizon before it, the layout, the stores and the replication classes.
@@ -78,7 +74,7 @@ impl Stability {
         }
         for (node, theirs) in &other.members {
             let mine = self.members.entry(*node).or_default();
-            mine.seen = mine.seen.max(theirs.seen);
+            mine.released = mine.released.max(theirs.released);
             mine.ready = mine.ready.max(theirs.ready);
             mine.closed = mine.closed.max(theirs.closed);
             mine.settled = mine.settled.max(theirs.settled);
@@ -89,6 +85,20 @@ impl Stability {
             }
         }
         *self != before
+    }
+
+    /// Returns the nodes that are no members of `target`, but may still have rows or hints that the members lack.
+    pub fn past_owners(&self, target: &Layout) -> impl Iterator<Item = NodeId> {
+        target.intent().nodes.iter().filter_map(move |(node, role)| {
+            let released = self.members.get(node).and_then(|member| member.released);
+            (!target.lists(*node) && released < Some(role.revision)).then_some(*node)
+        })
+    }
+
+    /// Lets the horizon go on without a node while its role has this revision.
+    pub fn release(&mut self, node: NodeId, revision: u32) {
+        let member = self.members.entry(node).or_default();
+        member.released = member.released.max(Some(revision));
     }
 
     pub(super) fn is_empty(&self) -> bool {

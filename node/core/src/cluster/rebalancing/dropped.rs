@@ -1,7 +1,7 @@
 //! Past owners: drops the partitions that this node gave away, once no active layout lists the node as a
 //! holder.
 //!
-//! Shape: every store lists its partitions when only one layout is left, and at each new horizon. Those that this node no longer owns,
+//! Shape: every store lists its partitions when only one layout is left, and before it closes a day. Those that this node no longer owns,
 //! the *leftovers*, are compared with one of their owners until it has all their content. Otherwise a late hint, or
 //! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
 //! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
@@ -53,6 +53,7 @@ impl DroppedPartitions {
         let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) =
             given_away.partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
         self.give_up(void, out);
+        self.unsynced_leftovers.retain(|partition| view.is_given_away(*partition));
         self.unsynced_leftovers.extend(leftovers);
         out.push(Effect::ExchangeLeftovers);
     }
@@ -109,6 +110,11 @@ impl DroppedPartitions {
     /// Returns whether the rows of a partition are being deleted.
     pub(super) fn is_dropping(&self, partition: Partition) -> bool {
         self.dropping.values().any(|dropping| *dropping == partition)
+    }
+
+    /// Returns whether no partition waits to be handed over or deleted.
+    pub(super) fn is_empty(&self) -> bool {
+        self.unsynced_leftovers.is_empty() && self.partitions.is_empty() && self.dropping.is_empty()
     }
 
     /// Drops the pending work of a store that has failed.

@@ -10,7 +10,7 @@ use shoal_protocol::repair::{CutId, PageContent, RepairRequest, RepairResponse};
 use super::exchange::Exchange;
 use super::step::{ExchangeAction, ExchangeSide, PartitionVerdict, StepEnd, Tag, WalkFailure};
 use crate::repair::calls::{CallPurpose, ExchangeId, RepairCall};
-use crate::repair::{CALL_MAX, Moved, NEVER, NoSource, Repair, RepairEffect};
+use crate::repair::{CALL_MAX, Moved, NEVER, Repair, RepairEffect};
 
 impl Repair {
     /// Returns the running walks, each with its peer.
@@ -162,14 +162,11 @@ impl Repair {
             self.metrics.exchanges_count += 1;
         }
 
-        for (partition, verdict, is_complete) in verdicts {
+        for (partition, verdict) in verdicts {
             if verdict == PartitionVerdict::Clean {
-                self.states.behind.remove(&partition);
-                out.push(RepairEffect::Equal { partition, with: peer, is_complete });
+                out.push(RepairEffect::Equal { partition, with: peer });
             } else if verdict == PartitionVerdict::HandedOver {
                 out.push(RepairEffect::HandedOver { partition, with: peer });
-            } else if let PartitionVerdict::NoSource { is_shown } = verdict {
-                out.push(RepairEffect::NoSource(NoSource { partition, with: peer, is_shown }));
             } else if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = &verdict {
                 tracing::trace!(?partition, %peer, ?failure, "a walk has failed");
             }

@@ -14,7 +14,6 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::repair::{CutId, CutRoots, ROOTS_MAX, RepairRequest, RepairResponse, Root};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
-use shoal_storage::rules::Rule;
 
 use super::objects::Merging;
 use super::step::{ExchangeAction, ExchangeSide, ObjectTraffic, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure};
@@ -33,8 +32,8 @@ pub(crate) struct Exchange {
     recut: BTreeSet<Partition>,
     walks: SortedMap<Partition, Walk>,
     pages_count: u64,
-    /// New verdicts, each with whether the peer was complete.
-    pub(crate) verdicts: Vec<(Partition, PartitionVerdict, bool)>,
+    /// New verdicts.
+    pub(crate) verdicts: Vec<(Partition, PartitionVerdict)>,
     /// Cuts that are no longer needed.
     pub(super) released: Vec<(ExchangeSide, CutId)>,
 }
@@ -47,8 +46,6 @@ pub(crate) struct Plan {
     /// Partitions that the peer compares, too. If the peer lacks much of such a partition, it fetches the rows
     /// itself, and this node does not send them one by one.
     pub(crate) mutual: BTreeSet<Partition>,
-    /// Partitions that are behind the horizon. They are compared only if the peer is complete.
-    pub(crate) behind: BTreeSet<Partition>,
     /// Partitions that this node has given away, and only hands over.
     pub(crate) leftovers: BTreeSet<Partition>,
     /// Partitions that can wait for the next period.
@@ -79,10 +76,6 @@ pub(crate) struct PartitionStates {
     pub(crate) cut_ranges_max: usize,
     pub(crate) page_bytes_max: u32,
     pub(crate) horizon: Day,
-    /// Partitions that are behind the horizon.
-    pub(crate) behind: BTreeSet<Partition>,
-    /// Whether the stores have listed their rows at this horizon. Until then, partitions without rows count as behind.
-    pub(crate) is_listed: bool,
 }
 
 impl Exchange {
@@ -135,9 +128,8 @@ impl Exchange {
                 self.plan.todo.push(partition);
                 continue;
             }
-            let takes_over = self.plan.behind.contains(&partition);
-            let only_gives = !takes_over && self.plan.leftovers.contains(&partition);
-            let merging = Merging { horizon: states.horizon, takes_over, only_gives, is_transfer: roots[0].rows == 0 };
+            let only_gives = self.plan.leftovers.contains(&partition);
+            let merging = Merging { horizon: states.horizon, only_gives, is_transfer: roots[0].rows == 0 };
             self.walks.insert(partition, Walk::new(partition, cut, roots[1], merging));
         }
     }
@@ -153,7 +145,7 @@ impl Exchange {
             && let Some(walk) = self.walks.get_mut(&page.partition)
             && let Some(verdict) = walk.on_end(end, cut, states, &mut traffic)
         {
-            self.verdicts.push((page.partition, verdict, walk.is_complete_there));
+            self.verdicts.push((page.partition, verdict));
             self.walks.remove(&page.partition);
         }
         traffic
@@ -163,14 +155,14 @@ impl Exchange {
     pub(super) fn give_up(&mut self, failure: &WalkFailure) {
         self.fail(|_| true, failure);
         self.end_cut();
-        let failed = |partition| (partition, PartitionVerdict::Failed(failure.clone()), false);
+        let failed = |partition| (partition, PartitionVerdict::Failed(failure.clone()));
         self.verdicts.extend(self.plan.todo.drain(..).map(failed));
     }
 
     /// Lets those of some partitions fail whose first cut was already requested.
     pub(super) fn fail(&mut self, which: impl Fn(Partition) -> bool, failure: &WalkFailure) {
         for partition in self.take_out(which) {
-            self.verdicts.push((partition, PartitionVerdict::Failed(failure.clone()), false));
+            self.verdicts.push((partition, PartitionVerdict::Failed(failure.clone())));
         }
     }
 
@@ -264,17 +256,16 @@ impl Exchange {
         };
 
         let (mut differing, is_purging) = (VecDeque::new(), here.is_purging || there.is_purging);
-        for (partition, (ours, mut theirs)) in
+        for (partition, (ours, theirs)) in
             std::mem::take(partitions).into_iter().zip(here.roots.into_iter().zip(there.roots))
         {
             let Some(partition) = partition else { continue };
-            theirs.iter_mut().for_each(|root| root.is_complete |= Rule::TakesFromComplete.is_broken());
             match (self.compare(partition, ours, theirs, is_purging), self.walks.get_mut(&partition)) {
-                (Ok([_, theirs]), Some(walk)) => walk.resume(&theirs),
+                (Ok(_), Some(walk)) => walk.resume(),
                 (Ok(roots), None) => differing.push_back((partition, roots)),
                 (Err(verdict), _) => {
                     self.walks.remove(&partition);
-                    self.verdicts.push((partition, verdict, theirs.is_some_and(|root| root.is_complete)));
+                    self.verdicts.push((partition, verdict));
                 }
             }
         }
@@ -292,13 +283,9 @@ impl Exchange {
         is_purging: bool,
     ) -> Result<[Root; 2], PartitionVerdict> {
         let here = here.ok_or(PartitionVerdict::Failed(WalkFailure::Interrupted))?;
-        let is_behind = self.plan.behind.contains(&partition);
-        if is_behind && !there.is_some_and(|root| root.is_complete) {
-            return Err(PartitionVerdict::NoSource { is_shown: there.is_some() });
-        }
         let there = there.ok_or(PartitionVerdict::Absent)?;
 
-        let may_wait = !is_behind && !self.walks.contains_key(&partition);
+        let may_wait = !self.walks.contains_key(&partition);
         let may_leave_to_peer = may_wait && self.plan.mutual.contains(&partition);
         if here.hash.is_some() && here.hash == there.hash {
             Err(PartitionVerdict::Clean)

@@ -5,7 +5,6 @@
 //! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. A case ends when both sides have
 //! synced their parts. If one fails, the others are merged nevertheless.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -40,8 +39,6 @@ pub(super) struct Objects {
 pub(super) struct Merging {
     /// A side is not sent an object that it has purged at this horizon.
     pub(super) horizon: Day,
-    /// Whether this node is behind the horizon. Then the content of ended actors that the peer lacks was removed.
-    pub(super) takes_over: bool,
     /// Whether this node had no row of the partition. Then even a few rows are ingested.
     pub(super) is_transfer: bool,
     /// Whether this node will drop the partition. Then it merges nothing, and needs no space.
@@ -171,19 +168,14 @@ impl Objects {
         let theirs = theirs.map(Object::decode_shared).transpose().ok()?.unwrap_or_default();
         self.note_weight(ours.weight().max(theirs.weight()));
 
-        let Merging { horizon, takes_over, only_gives, .. } = self.merging;
-        let mut known = Cow::Borrowed(&theirs);
-        if takes_over && !Rule::TakesOver.is_broken() {
-            known.to_mut().purge(horizon);
-        }
-
-        let joined = merge(&ours, &known);
+        let Merging { horizon, only_gives, .. } = self.merging;
+        let joined = merge(&ours, &theirs);
         let mut lacks = Vec::new();
         if !only_gives && joined != ours && !joined.is_purged_by(&ours, key.keyspace(), horizon) {
-            lacks.push((Here, known.delta_for(&ours).encode()));
+            lacks.push((Here, theirs.delta_for(&ours).encode()));
         }
         if joined != theirs && !joined.is_purged_by(&theirs, key.keyspace(), horizon) {
-            lacks.push((There, if takes_over { &joined } else { &ours }.delta_for(&theirs).encode()));
+            lacks.push((There, ours.delta_for(&theirs).encode()));
         }
         Some(lacks)
     }

@@ -45,7 +45,6 @@ impl Repair {
     fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
         self.held.contains_key(&partition)
             || !self.states.keyspaces.contains_key(&partition.class)
-            || self.states.is_listed && self.states.behind.contains(&partition)
             || self.schedule.is_wanted(partition, peer)
             || Rule::CopiesNothingBack.is_broken()
     }
@@ -59,7 +58,6 @@ impl Repair {
             is_shared && !self.schedule.is_wanted(*partition, node)
         };
         let mutual = partitions.iter().copied().filter(is_mutual).collect();
-        let behind = partitions.iter().copied().filter(|partition| self.states.behind.contains(partition)).collect();
         let is_leftover = |partition: &Partition| {
             self.held.get(partition).is_some_and(|held| held.is_leftover)
                 && !self.schedule.is_wanted(*partition, node)
@@ -67,6 +65,6 @@ impl Repair {
         };
         let leftovers = partitions.iter().copied().filter(is_leftover).collect();
         let (optional, overdue) = (self.schedule.take_optional(node), self.schedule.overdue(node));
-        Plan { todo: partitions, mutual, leftovers, behind, optional, overdue }
+        Plan { todo: partitions, mutual, leftovers, optional, overdue }
     }
 }

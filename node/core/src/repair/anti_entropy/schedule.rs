@@ -252,7 +252,7 @@ impl Schedule {
                 }
                 false
             }
-            PartitionVerdict::Absent | PartitionVerdict::NoSource { .. } | PartitionVerdict::HandedOver => is_wanted,
+            PartitionVerdict::Absent | PartitionVerdict::HandedOver => is_wanted,
             PartitionVerdict::Failed(_) | PartitionVerdict::OnlyPulled(_) | PartitionVerdict::Fills => true,
         };
 

@@ -37,7 +37,6 @@ pub enum ServeEffect<T> {
 pub struct Shown {
     /// The partitions that the requester may see.
     pub shown: BTreeSet<Partition>,
-    pub complete: BTreeSet<Partition>,
     pub walking: BTreeSet<Partition>,
     pub is_purging: bool,
 }
@@ -157,10 +156,9 @@ impl<T> RowServer<T> {
                 query.roots.extend(roots);
                 self.collect(now, id, query)
             }
-            (TreeResult::Page { partition, mut page, .. }, About::Page { first_cut })
+            (TreeResult::Page { partition, page, .. }, About::Page { first_cut })
                 if self.is_intact_since(*first_cut, partition) =>
             {
-                page.is_complete = query.shown.complete.contains(&partition);
                 Some(ServeEffect::Respond {
                     to: query.from,
                     response: PeerResponse::Repair(RepairResponse::Page(page)),
@@ -226,9 +224,9 @@ impl<T> RowServer<T> {
             self.cuts.insert(cut, HeldCut { made_at: now, ends_at: now + CUT_AGE_MAX });
             let root = |partition: &Partition| {
                 let root = roots.get(partition)?;
-                let (is_complete, is_walking) = (shown.complete.contains(partition), shown.walking.contains(partition));
+                let is_walking = shown.walking.contains(partition);
                 let hash = root.hash.filter(|_| self.is_intact_since(cut, *partition));
-                Some(Root { hash, is_complete, is_walking, ..*root })
+                Some(Root { hash, is_walking, ..*root })
             };
             let roots = partitions.iter().map(root).collect();
             RepairResponse::Roots(CutRoots { cut, roots, is_purging: shown.is_purging })

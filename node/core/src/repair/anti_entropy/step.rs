@@ -86,10 +86,6 @@ pub(crate) enum PartitionVerdict {
     HandedOver,
     /// The peer does not hold the partition, or is still catching up.
     Absent,
-    /// The partition is behind, and the peer is not complete. `is_shown`: the peer has shown its root.
-    NoSource {
-        is_shown: bool,
-    },
     /// The peer lacks much of the partition, and fetches it itself.
     Fills,
     /// The peer is walking this large partition itself. A second walk would find the same differences.

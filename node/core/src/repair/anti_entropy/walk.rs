@@ -1,4 +1,4 @@
-//! The walk over the Merkle trees of one partition on two nodes, for anti-entropy, transfers and take-overs.
+//! The walk over the Merkle trees of one partition on two nodes, for anti-entropy and transfers.
 //!
 //! Shape: each level has a set of *open spans*; at first, one holds all keys. A `page` takes some spans of a level, and opens
 //! those parts on the next lower one that differ. On level 0 the rows are merged. Several pages are in flight. A span is only
@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::Partition;
-use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::repair::{
-    CutId, KeySpan, PageContent, PageRequest, RepairRequest, RepairResponse, Root, SPAN_BYTES, TreePage,
+    CutId, KeySpan, PageContent, PageRequest, RepairRequest, RepairResponse, Root, SPAN_BYTES,
 };
-use shoal_storage::rules::Rule;
 
 use super::exchange::PartitionStates;
 use super::objects::{Merging, Objects};
@@ -40,8 +39,6 @@ pub(super) struct Walk {
     /// The pages whose rows are being merged.
     merges: BTreeMap<u64, Objects>,
     omissions: Omissions,
-    /// Whether the peer was complete in all its responses.
-    pub(super) is_complete_there: bool,
 }
 
 /// The cuts of both sides, which all walks of an exchange share.
@@ -66,13 +63,11 @@ impl Walk {
             pages: BTreeMap::new(),
             merges: BTreeMap::new(),
             omissions: Omissions::default(),
-            is_complete_there: there.is_complete,
         }
     }
 
-    /// Continues under a new cut, in which the peer has this root.
-    pub(super) fn resume(&mut self, there: &Root) {
-        self.is_complete_there &= there.is_complete;
+    /// Continues under a new cut.
+    pub(super) fn resume(&mut self) {
         let outgrown = std::mem::take(&mut self.outgrown);
         self.reopen(1, outgrown);
     }
@@ -172,7 +167,9 @@ impl Walk {
             other => return Err(other.err().unwrap_or(WalkFailure::Unmergeable)),
         };
         if side == There {
-            self.check_source(&read)?;
+            if read.is_damaged {
+                self.omissions.note(Here, WalkFailure::Damaged(There));
+            }
             page.spans.iter_mut().for_each(|open| open.timeouts_count = 0);
         } else if read.is_damaged {
             self.omissions.note(There, WalkFailure::Damaged(Here));
@@ -210,20 +207,6 @@ impl Walk {
             }
         }
         Ok(())
-    }
-
-    /// Notes what a page says about the peer. A take-over deletes what the peer does not list, so it ends at any doubt.
-    fn check_source(&mut self, read: &TreePage) -> Result<(), WalkFailure> {
-        let is_unchecked = Rule::SourcesStayComplete.is_broken() || Rule::TakesFromComplete.is_broken();
-        self.is_complete_there &= read.is_complete || is_unchecked;
-        if read.is_damaged {
-            self.omissions.note(Here, WalkFailure::Damaged(There));
-        }
-        match (self.merging.takes_over, read.is_damaged, self.is_complete_there) {
-            (true, true, _) => Err(WalkFailure::Damaged(There)),
-            (true, false, false) => Err(WalkFailure::Refused(There, Refusal::NotSynced)),
-            (true, false, true) | (false, _, _) => Ok(()),
-        }
     }
 
     fn reopen(&mut self, level: u8, spans: impl IntoIterator<Item = OpenSpan>) {

@@ -79,8 +79,6 @@ pub struct HandoffRow {
     pub place: Place,
     /// Canonical bytes.
     pub delta: Bytes,
-    /// Whether it is a hint, and no row of this node.
-    pub is_hint: bool,
 }
 
 /// A page of hints, with the nodes that are to receive them.

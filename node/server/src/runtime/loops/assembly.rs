@@ -12,7 +12,7 @@ use rand_core::{Rng, SeedableRng};
 use shoal_core::node::{Node, NodeConfig, WorkerId};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_storage::engine::wal::{BLOCK_BYTES, WalOptions};
-use shoal_storage::engine::{Doubt, FEED_BYTES_MIN, OpenOptions, cells};
+use shoal_storage::engine::{Doubt, FEED_BYTES_MIN, OpenOptions, cells, set_aside};
 use shoal_storage::{CellPlace, Recovered};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -60,7 +60,7 @@ pub(super) fn assemble(
     let kept_sockets =
         sockets.iter().map(|of_loop| of_loop.udp.try_clone()).collect::<Result<_, _>>().map_err(system)?;
     let (identity, mut entropy, commits) = (config.identity(), entropy()?, CommitTimes::default());
-    let (storage, recovered) = open_storage(&config, identity.node, &mut entropy, &commits)?;
+    let (storage, recovered, has_set_aside) = open_storage(&config, identity.node, &mut entropy, &commits)?;
 
     let certificates = Arc::new(WebCertificates::new(identity.secrets.clone(), provider()));
     let renewal = Renewal { identity: identity.clone(), web: Arc::clone(&certificates), window_bytes };
@@ -81,7 +81,7 @@ pub(super) fn assemble(
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
 
     let (clock, boot_nonce, mut effects) = (Clock::start(), entropy.next_u64(), Vec::new());
-    let settings = node_config(config.clone(), &facts, boot_nonce);
+    let settings = node_config(config.clone(), &facts, boot_nonce, has_set_aside);
     let mut node = Node::new(settings, recovered, seed(&mut entropy), clock.now(), &mut effects)
         .map_err(|error| StartError::State { path: config.data_dir.clone(), error })?;
     if config.traces.collector.is_some() {
@@ -129,7 +129,7 @@ fn open_network(
     Ok(LoopNetwork { endpoint, dialing, listener: TcpListener::from_std(sockets.tcp)? })
 }
 
-fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64) -> NodeConfig {
+fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64, has_set_aside: bool) -> NodeConfig {
     let Facts { cluster, node, local_address, .. } = *facts;
     let or = |addresses: Vec<String>, otherwise: &[String]| {
         if addresses.is_empty() { otherwise.to_vec() } else { addresses }
@@ -155,10 +155,7 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64) -> NodeConf
         workers_count: config.processors,
         allocations: crate::ALLOCATIONS.get().copied(),
         data_dir: std::path::absolute(&config.data_dir).unwrap_or(config.data_dir).display().to_string(),
-        record_lines: |place, view, version| {
-            let lines = crate::json::record::lines(&place.collection, &place.key, view).ok()?;
-            lines.iter().map(|line| Some(format!("{},\"version\":{version}}}\n", line.strip_suffix('}')?))).collect()
-        },
+        has_set_aside,
         limits: config.limits.node,
     }
 }
@@ -182,13 +179,13 @@ fn web_files(config: &ServerConfig) -> Result<http::Files, StartError> {
 }
 
 /// Opens every store of the data directory, which is created if it does not exist, and starts the threads of
-/// each. Returns them by event loop.
+/// each. Returns them by event loop, and whether files were set aside.
 fn open_storage(
     config: &ServerConfig,
     node: NodeId,
     entropy: &mut ChaCha8Rng,
     commits: &CommitTimes,
-) -> Result<(Vec<LoopStorage>, Vec<Recovered>), StartError> {
+) -> Result<(Vec<LoopStorage>, Vec<Recovered>, bool), StartError> {
     let refused = |error| StartError::Store { path: config.data_dir.clone(), error };
     let disk = DirectoryDisk::open(config.data_dir.clone()).map_err(refused)?;
     let limits = config.limits.disk;
@@ -226,7 +223,7 @@ fn open_storage(
         storage[owner].threads.insert(cell, threads);
         recovered.push(found);
     }
-    Ok((storage, recovered))
+    Ok((storage, recovered, !set_aside::numbers(&disk).map_err(system)?.is_empty()))
 }
 
 /// Rounds the size of a WAL file up to whole blocks, of which it needs at least two.

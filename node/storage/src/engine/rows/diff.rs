@@ -81,7 +81,7 @@ impl Snapshot {
             (Some(_), _) => PageContent::Ranges(page.ranges),
         };
         let GrowingPage { is_damaged, suspects, .. } = page;
-        let page = Box::new(TreePage { content, next, is_of_cut, is_damaged, is_complete: false });
+        let page = Box::new(TreePage { content, next, is_of_cut, is_damaged });
         Ok(TreeResult::Page { partition: request.partition, page, suspects })
     }
 

@@ -12,7 +12,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Conflict, Element, View};
-use shoal_protocol::time::{Day, Hlc, Instant, WallTime};
+use shoal_protocol::time::{Hlc, Instant, WallTime};
 
 use crate::cluster::world::client_clock;
 
@@ -78,11 +78,10 @@ pub(super) type Content = BTreeSet<(String, String)>;
 /// Content, with the writes that have brought each pair.
 pub(super) type Reading = BTreeMap<(String, String), Edits>;
 
-/// The time from a request to its response, and the horizon that the response has named.
+/// The time from a request to its response.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     pub(super) time: RangeInclusive<Instant>,
-    pub(super) horizon: Day,
 }
 
 impl Document {
@@ -110,9 +109,7 @@ impl Document {
     pub(super) fn readings(&self, window: &Window) -> BTreeSet<Option<Reading>> {
         let settled = self.settled_by(*window.time.start());
         let open = self.select(|write| write.begun_at <= *window.time.end()) & !settled;
-        // Tombstone GC may salvage a write that no quorum has, and keep its removals.
-        let is_old = |session: Actor| session.has_ended_by(window.horizon.plus(Actor::BIND_DAYS));
-        let unclear = self.select(|write| write.binding.as_ref().is_none_or(|bound| bound.session.is_some_and(is_old)));
+        let unclear = self.select(|write| write.binding.is_none());
         if open & unclear != 0 || open.count_ones() > OPEN_WRITES_MAX {
             return BTreeSet::new();
         }

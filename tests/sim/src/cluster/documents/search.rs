@@ -116,7 +116,7 @@ impl Search {
         else {
             return Ok(());
         };
-        let window = Window { time: *first.time.start()..=*last.time.end(), horizon: last.horizon };
+        let window = Window { time: *first.time.start()..=*last.time.end() };
         let (mut least, mut most) = (0, 0);
         for document in documents {
             let readings = document.readings(&window);

@@ -35,7 +35,7 @@ impl Tale {
     pub(super) fn tell_handoff(&mut self, begin: usize) {
         self.tell(begin..self.talk_len(), |overheard| match &overheard.request {
             PeerRequest::Replica(ReplicaRequest::Apply { cause, .. }) => {
-                matches!(cause, ApplyCause::Handoff | ApplyCause::Hint)
+                matches!(cause, ApplyCause::Handoff)
             }
             _ => false,
         });
@@ -95,7 +95,7 @@ impl Tale {
             ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => match cause {
                 ApplyCause::Write | ApplyCause::Restore => format!("store {}", self.object(delta)),
                 ApplyCause::ReadRepair => format!("you are behind, store {}", self.object(delta)),
-                ApplyCause::Handoff | ApplyCause::Hint => format!("you missed {}", self.object(delta)),
+                ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
                 ApplyCause::Unused => "what you bound is not used".into(),
                 ApplyCause::AntiEntropy => format!("you lack {}", self.object(delta)),
             },

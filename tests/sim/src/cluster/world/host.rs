@@ -93,6 +93,13 @@ impl Host {
 }
 
 impl super::World {
+    /// Draws an error for a wall clock, within the limits of the scenario.
+    pub fn skew(&mut self) -> i64 {
+        let bound = self.profile.skew_ms;
+        let skew = i64::try_from(self.dice.between(0, 2 * bound)).unwrap_or_default();
+        skew - i64::try_from(bound).unwrap_or_default()
+    }
+
     /// Suspends a machine. Unlike in `Act::Freeze`, its monotonic clock stands still.
     pub fn suspend(&mut self, node: usize, time: Duration) {
         let host = &mut self.hosts[node];
@@ -125,16 +132,6 @@ impl super::World {
     pub(in crate::cluster) fn warnings(&self, node: usize) -> Option<Vec<String>> {
         let host = &self.hosts[node];
         Some(host.process.as_ref()?.node.status(host.clock(self.now).instant).warnings)
-    }
-
-    /// Returns the lines of all salvage files whose names contain `part`.
-    pub(in crate::cluster) fn salvaged(&self, part: &str) -> String {
-        let of_host = |host: &Host| {
-            let files =
-                host.disk.files().into_iter().filter(|(name, _)| name.contains("salvage-") && name.contains(part));
-            files.map(|(name, _)| String::from_utf8_lossy(&host.disk.bytes(&name)).into_owned()).collect::<String>()
-        };
-        self.hosts.iter().map(of_host).collect()
     }
 }
 
@@ -209,7 +206,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         workers_count: scenario.workers,
         allocations: None,
         data_dir: "data".into(),
-        record_lines: crate::days::record_lines,
+        has_set_aside: false,
         limits: NodeLimits {
             objects: scenario.limits,
             handoff: scenario.handoff,

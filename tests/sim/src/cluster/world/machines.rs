@@ -7,7 +7,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::wal::WalOptions;
-use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells};
+use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells, set_aside};
 use shoal_storage::{CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect};
 
 use super::hardware::{Device, disk_time};
@@ -128,6 +128,7 @@ impl World {
         let host = &mut self.hosts[node];
         host.boot += 1;
         host.config.boot_nonce = nonce;
+        host.config.has_set_aside = set_aside::numbers(&host.disk).is_ok_and(|numbers| !numbers.is_empty());
         let mut now = host.clock(self.now);
         now.instant = Instant(self.now.0 + zero);
 
@@ -241,13 +242,6 @@ impl World {
         self.shadows.retain(|(of, _), _| *of != node);
     }
 
-    /// Draws an error for a wall clock, within the limits of the scenario.
-    pub fn skew(&mut self) -> i64 {
-        let bound = self.profile.skew_ms;
-        let skew = i64::try_from(self.dice.between(0, 2 * bound)).unwrap_or_default();
-        skew - i64::try_from(bound).unwrap_or_default()
-    }
-
     /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether there was a
     /// copy.
     pub fn rot(&mut self, node: usize, object: &Object) -> bool {
@@ -274,7 +268,7 @@ impl World {
     }
 
     /// Stops a process in good order: it closes its files. Open requests get no response.
-    fn halt(&mut self, node: usize) {
+    pub(super) fn halt(&mut self, node: usize) {
         self.count("halts");
         // An error while the last process closes its files would stay unnoticed; docs/decisions/0009 describes
         // this gap.
@@ -354,6 +348,7 @@ impl World {
     pub(super) fn storage_step(&mut self, node: usize, cell: CellId, step: StorageStep) {
         match step {
             StorageStep::Work(io_thread) => self.work(node, cell, io_thread),
+            StorageStep::SetAside { is_refilled } => self.set_files_aside(node, is_refilled),
             StorageStep::Reopen => self.reopen(node, cell),
             StorageStep::Done(done) => {
                 let text = format!("{} {}", cell.0, describe(&done));

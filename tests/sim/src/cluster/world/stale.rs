@@ -9,8 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::id::{Actor, NodeId};
-use shoal_storage::engine::Disk;
+use shoal_storage::CellId;
+use shoal_storage::engine::{Disk, set_aside};
 
+use super::storage::StorageStep;
 use super::{Event, World};
 use crate::cluster::disk::SimDisk;
 
@@ -29,7 +31,7 @@ pub(super) struct Stale {
     originals: BTreeMap<usize, Actor>,
     has_early_duplicate: bool,
     /// The disks for `Act::Mount`, by machine.
-    set_aside: BTreeMap<usize, SimDisk>,
+    unmounted: BTreeMap<usize, SimDisk>,
     /// Nodes whose write-ahead logs were deleted.
     pub(super) without_wal: BTreeSet<NodeId>,
 }
@@ -91,6 +93,23 @@ impl World {
         restored.witnesses.extend(witnesses);
     }
 
+    pub(super) fn plan_set_aside(&mut self, node: usize, is_refilled: bool) {
+        let (boot, step) = (self.hosts[node].boot, StorageStep::SetAside { is_refilled });
+        self.agenda.plan(self.now, Event::Storage { node, boot, cell: CellId::HOME, step });
+    }
+
+    /// Restarts a node without its files. If its disk has no room, a supervisor starts it again as it is.
+    pub(super) fn set_files_aside(&mut self, node: usize, is_refilled: bool) {
+        self.halt(node);
+        if set_aside::begin(&self.hosts[node].disk, is_refilled.then_some(0)).is_ok() {
+            self.count("directories set aside");
+            self.hosts[node].config.from_snapshot = false;
+            self.stale.restored.take_if(|_| self.profile.loser == Some(node));
+        }
+        let later = self.now + self.dice.millis((50, 500));
+        self.agenda.plan(later, Event::Boot { node });
+    }
+
     pub(super) fn lose_wal(&mut self, node: usize) {
         self.count("lost write-ahead logs");
         self.crash(node);
@@ -102,19 +121,19 @@ impl World {
     }
 
     pub(super) fn snapshot(&mut self, node: usize) {
-        self.stale.set_aside.insert(node, self.hosts[node].disk.copy());
+        self.stale.unmounted.insert(node, self.hosts[node].disk.copy());
     }
 
     pub(super) fn unmount(&mut self, node: usize) {
         self.count("unmounted disks");
         self.crash(node);
-        self.stale.set_aside.insert(node, std::mem::take(&mut self.hosts[node].disk));
+        self.stale.unmounted.insert(node, std::mem::take(&mut self.hosts[node].disk));
     }
 
     pub(super) fn mount(&mut self, node: usize) {
         self.count("mounted disks and snapshots");
         self.crash(node);
-        self.hosts[node].disk = self.stale.set_aside.remove(&node).expect("a disk was set aside");
+        self.hosts[node].disk = self.stale.unmounted.remove(&node).expect("a disk was unmounted or copied");
     }
 
     /// Starts a second process under the machine's name, on this disk.

@@ -57,6 +57,8 @@ pub(super) enum StorageStep {
     Done(Box<StoreDone>),
     /// The engine is opened again.
     Reopen,
+    /// The process ends, and starts again without its files.
+    SetAside { is_refilled: bool },
 }
 
 impl Storage {
@@ -100,7 +102,7 @@ fn kind(done: &StoreDone) -> u8 {
         StoreDone::Held { .. } => 9,
         StoreDone::Ingested { .. } => 10,
         StoreDone::RangesRepaired(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 11,
-        StoreDone::Space(_) | StoreDone::Salvage { .. } => 12,
+        StoreDone::Space(_) | StoreDone::SetAside { .. } => 12,
         StoreDone::Repair(RepairEvent::Partitions { .. }) => READ,
         StoreDone::Repair(_) => READ,
         StoreDone::Dropped { .. } => 15,
@@ -131,7 +133,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Swept(swept) => format!("swept {:?} {}", swept.purged, swept.expired.len()),
         StoreDone::RangesRepaired(repaired) => format!("{repaired:?}"),
         StoreDone::Weighed { weight } => format!("weighed {weight}"),
-        StoreDone::Salvage { bytes } => format!("salvaged {bytes}"),
+        StoreDone::SetAside { numbers } => format!("set aside {numbers:?}"),
         StoreDone::Space(free_space) => format!("space {free_space:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
         StoreDone::Repair(RepairEvent::Tree { id, .. }) => format!("tree {id}"),
@@ -144,7 +146,6 @@ pub(super) fn describe(done: &StoreDone) -> String {
 pub(super) fn describe_effect(effect: &StoreEffect) -> String {
     match effect {
         StoreEffect::Wal(WalEffect::Append(record)) => format!("append {}", record.lsn.0),
-        StoreEffect::Wal(WalEffect::Salvage { name, lines }) => format!("salvage {name} {lines:?}"),
         StoreEffect::Wal(WalEffect::Trim { replay_from }) => format!("trim {}", replay_from.0),
         StoreEffect::Wal(WalEffect::Lease(leases)) => format!("lease {leases:?}"),
         StoreEffect::Wal(WalEffect::Persist { persist_id, bytes, .. }) => {

@@ -158,9 +158,7 @@ impl World {
             PeerRequest::Node(NodeRequest::CompareMetadata { .. } | NodeRequest::JoinMetadata { .. }) => {
                 Some(Talk::Metadata)
             }
-            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff | ApplyCause::Hint, .. }) => {
-                Some(Talk::Handoff)
-            }
+            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }) => Some(Talk::Handoff),
             _ if is_repair(&call.request) => Some(Talk::Repair),
             _ => None,
         };
@@ -323,7 +321,7 @@ impl World {
         let delta = || Object::decode(delta).expect("nodes send canonical deltas");
         match self.mutant? {
             Mutant::NoRepair => (cause == Some(ApplyCause::ReadRepair)).then(applied),
-            Mutant::HintDropped => matches!(cause, Some(ApplyCause::Handoff | ApplyCause::Hint)).then(applied),
+            Mutant::HintDropped => matches!(cause, Some(ApplyCause::Handoff)).then(applied),
             Mutant::SkipCovered => {
                 let delta = delta();
                 let actor = delta.context().actors().filter(|actor| actor.is_session()).last()?;

@@ -1,11 +1,7 @@
 //! Power loss at every write operation, once and twice.
 
-use shoal_protocol::causality::Context;
-use shoal_protocol::object::Object;
-use shoal_protocol::time::Day;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
-use shoal_sim::storage::{Rig, check, key, workload};
-use shoal_storage::{StoreEffect, WalEffect};
+use shoal_sim::storage::{Rig, check, workload};
 use shoal_testkit::tier;
 
 const ITERATIONS: usize = 20;
@@ -75,33 +71,5 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
                 images += 1;
             }
         }
-    }
-}
-
-#[test]
-fn no_crash_keeps_a_drop_without_its_salvaged_line() {
-    let floor = Object::of_context(Context::of_floor(Day(1)));
-    let line = |number: u64| number.to_string().repeat(700);
-    let drop_row = |rig: &mut Rig, number| {
-        let lines = (line(number) + "\n").into();
-        rig.out.push(StoreEffect::Wal(WalEffect::Salvage { name: "app".into(), lines }));
-        rig.store.apply(&key(number), &floor, floor.encode(), &mut rig.out);
-        rig.settle();
-    };
-    for (point, survival) in (1..20).flat_map(|point| Survival::ALL.map(|survival| (point, survival))) {
-        let disk = SimDisk::default();
-        let mut rig = Rig::open(&disk).unwrap();
-        disk.crash_at(disk.operations() + point);
-        (0..2).for_each(|number| drop_row(&mut rig, number));
-
-        let image = disk.crash(survival, point);
-        let mut rig = Rig::open(&image).unwrap();
-        for number in 0..2 {
-            if rig.read(&key(number)).as_ref() != Some(&floor) {
-                drop_row(&mut rig, number);
-            }
-        }
-        let text = String::from_utf8_lossy(&image.bytes("salvage-app.ndjson")).into_owned();
-        assert!((0..2).all(|number| text.lines().any(|saved| saved == line(number))), "{point}, {survival:?}");
     }
 }

@@ -241,7 +241,7 @@ impl World {
                 StoreDone::Dropped { .. } => 11,
                 StoreDone::Swept(_) => 13,
                 StoreDone::Weighed { .. } => 14,
-                StoreDone::Space(_) | StoreDone::Salvage { .. } => 10,
+                StoreDone::Space(_) | StoreDone::SetAside { .. } => 10,
                 StoreDone::Repair(RepairEvent::Partitions { .. }) => 11,
                 StoreDone::Repair(_) => 12,
                 StoreDone::Failed(_) | StoreDone::Reopened(_) => unreachable!("this disk has no errors"),

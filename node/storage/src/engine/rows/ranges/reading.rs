@@ -1,7 +1,7 @@
 //! Bounded reads of a tree: its root, the ranges of a level, and the rows of ranges.
 //!
 //! Invariants: a range with known damage has no hash, and neither have its ancestors. Rows are listed only after their whole
-//! range was checked, because a peer that takes over deletes the keys that are not listed.
+//! range was checked, because a peer takes the keys that are not listed for absent.
 
 use bytes::Bytes;
 use shoal_protocol::id::Partition;

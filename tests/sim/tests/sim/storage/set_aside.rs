@@ -1,0 +1,89 @@
+//! Setting the files of all stores aside, and reading them afterwards.
+
+use std::ops::ControlFlow;
+
+use shoal_protocol::id::Actor;
+use shoal_protocol::object::Operation;
+use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
+use shoal_sim::storage::{History, Rig, key, options};
+use shoal_storage::engine::cells::prepare;
+use shoal_storage::engine::inspect::StoppedStore;
+use shoal_storage::engine::{Disk, Engine, OpenError, set_aside};
+
+/// Opens all stores. Returns their incarnations; new stores get `fresh`.
+fn start(disk: &SimDisk, count: Option<u8>, fresh: u64) -> Result<Vec<Actor>, OpenError> {
+    let stores = prepare(disk, &options(), count, || Actor(fresh))?;
+    stores.iter().map(|(disk, options)| Ok(Engine::open(disk, options)?.1.leases.incarnation)).collect()
+}
+
+#[test]
+fn after_a_crash_all_stores_are_set_aside_or_none() {
+    let original = SimDisk::default();
+    start(&original, Some(2), 1).unwrap();
+    let files: Vec<_> =
+        original.files().into_iter().filter(|(name, _)| name.contains(".redb") || name.contains("wal-")).collect();
+
+    let mut has_moved = false;
+    for point in 1..files.len() as u64 + 8 {
+        let disk = original.copy();
+        disk.crash_at(disk.operations() + point);
+        let is_decided = set_aside::begin(&disk, None).is_ok();
+        _ = start(&disk, None, 2);
+
+        let disk = disk.crash(Survival::Nothing, point);
+        let stores = start(&disk, None, 2).unwrap();
+        has_moved = is_decided || stores[0] == Actor(2);
+        assert_eq!(stores, [Actor(1 + u64::from(has_moved)); 2], "power loss at {point}");
+        for (name, _) in files.iter().filter(|_| has_moved) {
+            let (store, file) = name.split_at(name.find('/').map_or(0, |at| at + 1));
+            assert!(disk.bytes(&format!("{store}set-aside-1/{file}")) == original.bytes(name), "{name} at {point}");
+        }
+    }
+    assert!(has_moved);
+}
+
+#[test]
+fn files_are_set_aside_only_with_room_for_a_second_copy_and_never_over_earlier_ones() {
+    let disk = SimDisk::default();
+    start(&disk, None, 1).unwrap();
+    disk.set_space(Space::Reserve(0));
+    assert!(matches!(set_aside::begin(&disk, Some(0)), Err(OpenError::NoRoom { .. })));
+    disk.set_space(Space::Enough);
+    assert_eq!(start(&disk, None, 2).unwrap(), [Actor(1)]);
+
+    for fresh in [2, 3] {
+        set_aside::begin(&disk, Some(0)).unwrap();
+        assert_eq!(start(&disk, None, fresh).unwrap(), [Actor(fresh)]);
+    }
+    assert_eq!(set_aside::numbers(&disk).unwrap(), [1, 2]);
+}
+
+#[test]
+fn an_export_joins_the_rows_with_the_write_ahead_log() {
+    let (disk, mut history) = (SimDisk::default(), History::default());
+    let mut rig = Rig::open(&disk).unwrap();
+    for numbers in [[0, 1], [1, 2]] {
+        rig.store.flush_all(&mut rig.out);
+        rig.settle();
+        for key in numbers.map(key) {
+            let delta = history.delta(&key, Operation::Enable);
+            history.apply(&mut rig, key, delta);
+        }
+        rig.settle();
+    }
+    let written = [0, 1, 2].map(key).map(|key| (key.place(), rig.read(&key).unwrap()));
+
+    let disk = disk.copy();
+    set_aside::begin(&disk, None).unwrap();
+    start(&disk, None, 2).unwrap();
+    let files = disk.directory(&set_aside::name(1)).unwrap();
+    let store = StoppedStore::open(&files).unwrap();
+    for (place, object) in written {
+        let mut found = Vec::new();
+        let is_whole = store.export(place.keyspace, &mut |at, exported| {
+            found.extend((at == place).then_some(exported));
+            ControlFlow::Continue(())
+        });
+        assert_eq!((is_whole.unwrap(), found), (true, vec![object]));
+    }
+}
