@@ -25,7 +25,6 @@ mod oversize;
 mod pages;
 mod refills;
 mod repaired;
-mod salvage;
 mod scheduler;
 mod serving;
 #[cfg(test)]
@@ -50,8 +49,6 @@ use shoal_protocol::time::{Calendar, Hlc, Instant, Now};
 pub use self::minter::process_actor;
 pub use self::refills::RefillsError;
 pub use self::repaired::{RepairCount, Repaired};
-pub use self::salvage::RecordLines;
-pub(crate) use self::salvage::{Salvage, Unshared};
 pub use self::voting::vote;
 
 use self::authors::Authors;
@@ -174,7 +171,6 @@ pub struct Replica<T> {
     amplification: WriteAmplification,
     pub(crate) quantum: Quantum,
     repaired: Repaired,
-    pub(crate) salvage: Salvage,
     pub(crate) quotas: Quotas,
     /// The bytes of read repair that were taken since the disk became full.
     repaired_when_full: usize,
@@ -216,7 +212,6 @@ impl<T: Clone> Replica<T> {
             amplification: WriteAmplification::default(),
             quantum: Quantum::new(),
             repaired: Repaired::default(),
-            salvage: Salvage::default(),
             quotas: Quotas::default(),
             repaired_when_full: 0,
             writes_near_limits: 0,
@@ -442,7 +437,6 @@ impl<T: Clone> Replica<T> {
         self.minter.note_failure();
         self.authors.replace();
         self.writes.window = Default::default();
-        self.salvage.recent.clear();
         let queued = self.writes.take_all().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
         let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));

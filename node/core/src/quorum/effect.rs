@@ -50,7 +50,7 @@ pub struct OutgoingRequest<T> {
 }
 
 impl OutgoingRequest<()> {
-    pub(super) fn with_caller<T>(self, caller: T) -> OutgoingRequest<T> {
+    pub(crate) fn with_caller<T>(self, caller: T) -> OutgoingRequest<T> {
         let Self { to, request_id, deadline, request, partition, tenant, is_relaxed, follows_bulk, horizon, .. } = self;
         OutgoingRequest {
             to,

@@ -80,7 +80,7 @@ impl Op {
     }
 
     /// Returns whether replicas may serve the operation before their data directories are confirmed.
-    pub(super) fn is_relaxed(&self) -> bool {
+    pub(crate) fn is_relaxed(&self) -> bool {
         matches!(self, Self::Read(read) if read.is_relaxed) || matches!(self, Self::Write(write) if write.is_relaxed)
     }
 

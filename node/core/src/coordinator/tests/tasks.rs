@@ -57,7 +57,7 @@ fn a_weak_numbered_write_goes_on_at_a_replica_that_is_behind_unless_it_might_hav
         (Conflict::Siblings, &removal, true, "stale"),
     ] {
         let mut scene = alone();
-        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.conflict = conflict;
+        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.kind = KeyspaceKind::merging(conflict);
         let context = has_context.then(|| seen(&scene, &of_another(&vote)));
         scene.start(numbered(1, client::Operate { context, ..operate(operation.clone(), Some(1)) }));
         while outcome(&scene).starts_with("request 1 get") {
