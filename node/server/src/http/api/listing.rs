@@ -170,7 +170,7 @@ pub(super) fn record_of(
 
     let versioning = object.as_ref().filter(|_| spec.kind.has_versions()).map(Versioning::of).unwrap_or_default();
     let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
-    let lifetime = object.and_then(|object| object.document_lifetime(conflict, now));
+    let lifetime = object.and_then(|object| object.document_lifetime(spec.conflict(), now));
     let text = match representation {
         Representation::Record => {
             let record = Whole::new(collection, key, &view, context).expiring(&view, lifetime);
