@@ -14,7 +14,7 @@ use shoal_protocol::client::{
     BATCH_COUNT_MAX, BatchItem, ClientRequest, ClientResponse, Fallback, Get, Operate, Written,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{Conflict, Operation};
+use shoal_protocol::object::Operation;
 use shoal_protocol::time::Instant;
 
 use super::engine::{Call, Reply};
@@ -230,7 +230,7 @@ impl Batch {
                 Err(error) if lacks_quorum(&error) && item.operation.is_some() && item.key.is_relaxed() => {
                     if item.key.options.r.replace(1) != Some(1) {
                         left.push(*at);
-                    } else if item.operation.as_ref().is_some_and(|operation| operation.removes_seen(Conflict::Lww)) {
+                    } else if item.operation.as_ref().is_some_and(Operation::has_removal) {
                         verdicts[*at] = Some(Err(error));
                     } else {
                         item.observed = Some(Arc::default());

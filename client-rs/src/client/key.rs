@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, QuorumMode, Written};
+use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::{Conflict, Operation};
@@ -174,12 +174,11 @@ impl Key {
 
     /// Returns whether writes can succeed without a quorum of the key's replicas.
     pub(super) fn is_relaxed(&self) -> bool {
-        let (Options { w, quorum, .. }, spec) = (&self.options, &self.info.spec);
-        quorum.unwrap_or(spec.quorum()) == QuorumMode::Sloppy || w.is_some_and(|w| spec.class.is_weak_write(w))
+        self.info.spec.is_relaxed_write(self.options.w, self.options.quorum)
     }
 
     /// Applies an operation for which no quorum could be read: to what one replica has, or else as concurrent with all content. A removal
-    /// would then do nothing, so a replica must bind it.
+    /// would then do nothing, so a node must bind it.
     async fn operate_unread(&self, operation: Operation) -> Result<Written, Error> {
         match Box::pin(self.r(1).read_before_write()).await? {
             Some(read) => Box::pin(self.apply(operation, read.observed())).await,

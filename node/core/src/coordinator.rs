@@ -46,6 +46,7 @@ use crate::quorum::read::hedge::Hedge;
 use crate::quorum::step::StepCounters;
 pub(crate) use crate::quorum::validate::{clock_dispute, clock_step, names, session_lives};
 use crate::quorum::watch::shared::SharedPolls;
+use crate::quorum::write::hint_authors::HintAuthors;
 use crate::quorum::write::validators::FullReplicas;
 pub use crate::quorum::{ClusterView, Effect, OutgoingRequest, PendingHandoff};
 use crate::quorum::{OP_BYTES, OVERLOADED, OpContext, OpId, Step, overloaded};
@@ -87,6 +88,7 @@ pub struct Coordinator<T> {
     /// The caller of the rounds of shared polls, and of the reads of groups. No client has this id.
     no_caller: T,
     full_replicas: FullReplicas,
+    hint_authors: HintAuthors,
     /// A reused buffer for the replica requests of one step; empty between steps.
     requests: Vec<(OutgoingRequest<()>, bool)>,
 }
@@ -156,6 +158,7 @@ impl<T: Copy> Coordinator<T> {
             unsent: VecDeque::new(),
             no_caller: T::default(),
             full_replicas: FullReplicas::default(),
+            hint_authors: HintAuthors::new(first_id, limits),
             requests: Vec::new(),
         }
     }
@@ -380,6 +383,7 @@ impl<T: Copy> Coordinator<T> {
             op: id,
             account: entry.reservation.account(),
             full_replicas: &mut self.full_replicas,
+            hint_authors: &mut self.hint_authors,
         };
 
         // If the view has changed, the operation must know its new quorums before it counts another response.

@@ -78,6 +78,14 @@ impl KeyspaceSpec {
         }
     }
 
+    /// Returns whether a write with these options is weak or sloppy, or needs one ack. It then needs no quorum for its read.
+    #[must_use]
+    pub fn is_relaxed_write(&self, w: Option<u8>, quorum: Option<QuorumMode>) -> bool {
+        quorum.unwrap_or(self.quorum()) == QuorumMode::Sloppy
+            || w.unwrap_or(self.class.w) == 1
+            || w.is_some_and(|w| self.class.is_weak_write(w))
+    }
+
     /// Returns which acknowledgements count.
     #[must_use]
     pub const fn quorum(&self) -> QuorumMode {

@@ -285,6 +285,13 @@ impl Operation {
         if let Self::Patch(patch) = self { patch.removes_seen(conflict) } else { !self.brings_content() }
     }
 
+    /// Returns whether the operation, or a part of it, only removes, and so does nothing unless the key's content is known.
+    #[must_use]
+    pub fn has_removal(&self) -> bool {
+        let Self::Patch(patch) = self else { return !self.brings_content() };
+        !patch.is_whole() && patch.parts().any(|(_, part)| !part.brings_content())
+    }
+
     /// Returns whether the key must be read before the operation is bound. Otherwise it needs a read only if a replica refuses it.
     #[must_use]
     pub fn needs_read(&self, conflict: Conflict) -> bool {

@@ -39,7 +39,7 @@ pub(crate) struct Read {
     r: Option<u8>,
     /// Whether the request asks for a smaller quorum than the keyspace promises.
     weak: bool,
-    /// Whether the read may miss acknowledged writes anyway.
+    /// Whether the read asks for one replica, or may miss acknowledged writes anyway.
     pub(super) is_relaxed: bool,
     primaries_count: usize,
     /// Replicas that were not asked yet, in the order in which they will be.
@@ -126,7 +126,7 @@ impl Read {
             partition,
             r: get.r,
             weak,
-            is_relaxed: weak || (info.spec.class.w == 1 && needed == 1 && primaries.len() > 1),
+            is_relaxed: weak || get.r == Some(1) || (info.spec.class.w == 1 && needed == 1 && primaries.len() > 1),
             primaries_count: primaries.len(),
             tally,
             candidates: order(around, &get.place, primaries),

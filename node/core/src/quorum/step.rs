@@ -8,6 +8,7 @@ use shoal_protocol::time::Instant;
 
 use super::read::hedge::Hedge;
 use super::watch::shared::SharedPolls;
+use super::write::hint_authors::HintAuthors;
 use super::write::validators::FullReplicas;
 use super::{ClusterView, OpId, OutgoingRequest, PendingHandoff};
 use crate::admission::Account;
@@ -42,6 +43,7 @@ pub(crate) struct OpContext<'a> {
     pub(crate) op: OpId,
     pub(crate) account: &'a Account,
     pub(crate) full_replicas: &'a mut FullReplicas,
+    pub(crate) hint_authors: &'a mut HintAuthors,
 }
 
 impl OpContext<'_> {

@@ -11,6 +11,7 @@
 
 pub(crate) mod acks;
 mod binding;
+pub(crate) mod hint_authors;
 pub(crate) mod payload;
 mod settling;
 pub(crate) mod sloppy_quorum;
@@ -33,6 +34,7 @@ use shoal_protocol::time::{Hlc, Instant};
 use shoal_storage::invariants::{Violation, ensure};
 
 use self::acks::WriteAcks;
+use self::hint_authors::HintAuthor;
 use self::payload::{Payload, WriteRole};
 use self::sloppy_quorum::Fallbacks;
 use self::validators::Validators;
@@ -50,8 +52,9 @@ pub(crate) struct Write {
     bound: Option<(Context, Hlc)>,
     weak: bool,
     /// Whether the write is weak or sloppy, or its keyspace asks for one ack.
-    pub(super) is_relaxed: bool,
-    mode: QuorumMode,
+    pub(crate) is_relaxed: bool,
+    /// Set if this coordinator has bound the operation.
+    author: Option<Box<HintAuthor>>,
     /// Whether the response contains the delta.
     returns_delta: bool,
     /// Whether even the first replica applies the delta without a check.
@@ -135,9 +138,7 @@ impl Write {
 
         // Refuse at once if the reachable nodes cannot make a quorum.
         let (replied, needed) = tally.reach(|node| around.alive.contains(node));
-        // Only a primary can bind an operation.
-        let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !validators.has_more();
-        if usize::from(replied) + fallbacks.left() < usize::from(needed) || cannot_bind {
+        if usize::from(replied) + fallbacks.left() < usize::from(needed) {
             return Err(RequestError::Unavailable { replied, needed });
         }
 
@@ -154,7 +155,7 @@ impl Write {
             bound: None,
             weak,
             is_relaxed: weak || mode == QuorumMode::Sloppy || wanted.w.unwrap_or(info.spec.class.w) == 1,
-            mode,
+            author: None,
             returns_delta: false,
             is_restore: false,
             whole_key: None,
@@ -228,8 +229,7 @@ impl Write {
             }
             (PeerResponse::Minted { delta, applied }, false) => match Object::decode(&delta) {
                 Ok(object) => {
-                    self.bound = Some((object.context().clone(), object.hlc_max()));
-                    self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+                    self.take_delta(&object, delta);
                     self.validated_by(cx, from);
                     self.acked(cx, from, applied);
                     self.decide(cx)
@@ -371,6 +371,9 @@ impl Write {
             QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
             QuorumVerdict::Impossible => self.respond(Err(self.outcome_unknown())),
             QuorumVerdict::Reached => {
+                if let Some(author) = self.author.take() {
+                    cx.hint_authors.give_back(&self.place, *author);
+                }
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
                 let delta = match &self.payload {
                     Payload::Bound { delta, .. } if self.returns_delta => delta.clone(),

@@ -6,7 +6,7 @@
 //! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its key is crowded.
 
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, QuorumMode, Write};
+use shoal_protocol::client::{ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, Write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Footprint, NumberError, Numbered, Object, Operation};
 
@@ -44,8 +44,6 @@ impl NumberedTask {
         }
         info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
 
-        // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
-        operate.quorum.get_or_insert(QuorumMode::Strict);
         let footprint = Footprint::of(&operate.operation);
         Ok(Self { operate, number, spec: info.spec, footprint, read_error: None, stage: NumberedStage::Reading })
     }
@@ -58,7 +56,7 @@ impl NumberedTask {
             Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
             None => DataRequest::Get(get),
         };
-        let deadline = if self.is_weak_or_sloppy() { cx.half_time() } else { cx.client.deadline };
+        let deadline = if self.is_relaxed() { cx.half_time() } else { cx.client.deadline };
         cx.call(0, Call { deadline, ..cx.client.clone().with(request) });
     }
 
@@ -95,7 +93,7 @@ impl NumberedTask {
                     self.write(cx, bound);
                 }
             }
-            Err(error) if error.is_retryable() && self.is_weak_or_sloppy() && self.read_error.is_none() => {
+            Err(error) if error.is_retryable() && self.is_relaxed() && self.read_error.is_none() => {
                 self.read_error = Some(error);
                 self.read(cx);
             }
@@ -103,7 +101,12 @@ impl NumberedTask {
                 // No replica can be read. A context shows the session's last number, but neither its totals nor what to remove.
                 let known = Object::of_context(self.seen(cx)?.unwrap_or_default());
                 let needs_totals = self.number > 1 && !self.operate.operation.additions().is_empty();
-                if needs_totals || self.is_removal() || self.numbered(cx, None).is_repetition(&known) {
+                let removes = if self.operate.context.is_some() {
+                    self.is_removal()
+                } else {
+                    self.operate.operation.has_removal()
+                };
+                if needs_totals || removes || self.numbered(cx, None).is_repetition(&known) {
                     return Err(error);
                 }
                 let bound = self.bind(cx, &known, None).map_err(|_| error)?;
@@ -184,9 +187,8 @@ impl NumberedTask {
         self.operate.operation.removes_seen(self.spec.conflict())
     }
 
-    fn is_weak_or_sloppy(&self) -> bool {
-        let Operate { w, quorum, .. } = self.operate;
-        quorum == Some(QuorumMode::Sloppy) || w.is_some_and(|w| self.spec.class.is_weak_write(w))
+    fn is_relaxed(&self) -> bool {
+        self.spec.is_relaxed_write(self.operate.w, self.operate.quorum)
     }
 }
 

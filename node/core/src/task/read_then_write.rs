@@ -38,7 +38,7 @@ impl ReadThenWrite {
 
         // Other writes can leave the read to the replica that binds them, but only the coordinator checks rights.
         let lacks_quorum = self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
-        if lacks_quorum && write.is_weak_or_sloppy() && write.read_of_whole_key().is_some() {
+        if lacks_quorum && write.is_relaxed && write.read_of_whole_key().is_some() {
             (self.get.r, self.write) = (Some(1), Some(write));
             return self.read(cx);
         }

@@ -35,6 +35,7 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
     let mut stage = Stage::new(3);
     let app = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
     let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass { n: 3, r: 1, w: 1 }, ..USUAL });
+    let all = stage.create_as("all", KeyspaceSpec { class: ReplicationClass { n: 3, r: 1, w: 3 }, ..USUAL });
     let put = |field: u32| (vec![format!("f{field}")], Operation::Put { value: Value::json("true") });
     let fields = Operation::Patch(Patch::new((0..250).map(put).collect()).unwrap());
 
@@ -46,6 +47,9 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
         write_weakly(&mut stage, app, 0, ADD);
         stage.operate(0, one, 0, ADD).unwrap();
         stage.read_through(0, one, 0).unwrap();
+        let operate =
+            Operate { place: Stage::place(all, key), operation: ADD, context: None, w: Some(1), quorum: None };
+        stage.send(0, DataRequest::Numbered { operate: Box::new(operate), number: 1 }).unwrap();
         stage.send(0, DataRequest::Get(Get { place: Stage::place(app, 0), r: Some(1), min_ctx: None })).unwrap();
     }
     let alone = stage.status(0);
@@ -67,8 +71,9 @@ fn two_restarted_nodes_of_five_take_sloppy_writes_but_no_strict_ones_and_do_not_
     let (app, core) = (stage.create_as("app", USUAL), stage.create_as("core", CONSISTENT));
     after(&mut stage, &[Crash(0), Crash(1), Crash(2), Crash(3), Crash(4), Boot(0), Boot(1)]);
 
-    let taken: Vec<u32> = (0..20).filter(|key| stage.operate(0, sloppy, *key, ADD).is_ok()).collect();
-    assert!(taken.len() > 12, "nine keys of ten have a primary here: {taken:?}");
+    for key in 0..20 {
+        stage.operate(0, sloppy, key, ADD).unwrap();
+    }
 
     let increment = Change::Add { by: 1, least: None, most: None };
     let serves = |stage: &mut Stage| {
@@ -85,7 +90,28 @@ fn two_restarted_nodes_of_five_take_sloppy_writes_but_no_strict_ones_and_do_not_
 
     after(&mut stage, &[Boot(2), Boot(3), Boot(4)]);
     stage.rest();
-    assert!(taken.iter().all(|key| shown(&mut stage, sloppy, *key) == View::Counter(1)));
+    assert!((0..20).all(|key| shown(&mut stage, sloppy, key) == View::Counter(1)));
+}
+
+#[test]
+fn sloppy_writes_without_a_session_or_a_primary_count_once_and_share_an_actor() {
+    let mut stage = Stage::new(3);
+    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..USUAL };
+    let app = stage.create_as("app", spec.with_quorum(QuorumMode::Sloppy));
+    for acts in [&[Crash(1), Crash(2)][..], RESTART] {
+        after(&mut stage, acts);
+        for key in (0..10).cycle().take(50) {
+            stage.operate(0, app, key, ADD).unwrap();
+        }
+    }
+    assert!((10..20).any(|key| stage.operate(0, app, key, Operation::Delete).is_err()), "a delete needs a primary");
+
+    after(&mut stage, &[Boot(1), Boot(2)]);
+    stage.rest();
+    for key in 0..10 {
+        assert_eq!(shown(&mut stage, app, key), View::Counter(10));
+        assert_eq!(stage.read_through(1, app, key).unwrap().context().actors().count(), 2);
+    }
 }
 
 #[test]

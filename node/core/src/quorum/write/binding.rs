@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{
-    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, QuorumMode, check_contexts, decode_seen,
+    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, check_contexts, decode_seen,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
@@ -98,10 +98,6 @@ impl Write {
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
 
-    pub(crate) fn is_weak_or_sloppy(&self) -> bool {
-        self.weak || self.mode == QuorumMode::Sloppy
-    }
-
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
     pub(crate) fn footprint(&self) -> Option<Footprint> {
         if let Payload::Unbound { operation, .. } = &self.payload { Footprint::of(operation) } else { None }
@@ -109,7 +105,7 @@ impl Write {
 
     /// Takes the result of its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
     /// But a removal whose client has no capacity for the object has none for its context either. And a removal or patch that
-    /// needs the read goes on only if its client has chosen a weak or a sloppy quorum.
+    /// needs the read goes on only if it is relaxed.
     /// Returns an error if the write must not start.
     pub(crate) fn base_on(
         &mut self,
@@ -118,7 +114,6 @@ impl Write {
     ) -> Result<(), RequestError> {
         self.check_whole_key(around, &read)?;
         let (conflict, wall) = (self.conflict(around), around.now.wall);
-        let is_weak_or_sloppy = self.is_weak_or_sloppy();
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
@@ -130,7 +125,7 @@ impl Write {
             Err(error @ RequestError::Overloaded { .. }) if needs_context && operation.removes_seen(conflict) => {
                 return Err(error);
             }
-            Err(error) if needs_read && !is_weak_or_sloppy => return Err(error),
+            Err(error) if needs_read && !self.is_relaxed => return Err(error),
             Ok(_) | Err(_) => return Ok(()),
         };
 
@@ -175,11 +170,28 @@ impl Write {
         matches!(self.payload, Payload::Unbound { .. })
     }
 
+    pub(super) fn take_delta(&mut self, decoded: &Object, delta: Bytes) {
+        self.bound = Some((decoded.context().clone(), decoded.hlc_max()));
+        self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+    }
+
+    /// Binds the operation without a primary, unless it needs the key's content.
+    pub(super) fn bind_for_fallbacks(&mut self, cx: &mut OpContext<'_>) -> Result<(), RequestError> {
+        if !self.may_apply()
+            && let Payload::Unbound { operation, observed, offline: None, .. } = &self.payload
+            && !operation.has_removal()
+        {
+            let (delta, author) = cx.hint_authors.bind(cx.around, &self.place, operation, observed.as_ref())?;
+            self.author = Some(Box::new(author));
+            self.take_delta(&delta, delta.encode());
+        }
+        Ok(())
+    }
+
     /// Takes the delta that `node` has bound as the write, and sends it to all primaries.
     pub(super) fn bound_by(&mut self, cx: &mut OpContext<'_>, node: NodeId, delta: Bytes) -> Step {
         let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
-        self.bound = Some((object.context().clone(), object.hlc_max()));
-        self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+        self.take_delta(&object, delta);
         self.validators.open(node);
         self.spread(cx);
         self.decide(cx)

@@ -30,13 +30,14 @@ impl Write {
         self.send_to_next_validator(cx)
     }
 
-    /// Continues a write that no primary has validated. Fallbacks can still hold a bound one, unless a primary has
+    /// Continues a write that no primary has validated. Fallbacks can still hold it, unless a primary has
     /// refused it for its content, for lack of space, or for the load of its sender: hints are not checked when they are delivered.
     fn not_validated(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if let Payload::Bound { delta, .. } = &self.payload
-            && self.fallbacks.left() > 0
-            && !self.is_unfit
-        {
+        let may_hint = self.fallbacks.left() > 0 && !self.is_unfit;
+        if may_hint && let Err(error) = self.bind_for_fallbacks(cx) {
+            return self.respond(Err(error));
+        }
+        if may_hint && let Payload::Bound { delta, .. } = &self.payload {
             let (quotas, now) = (cx.around.quotas, cx.around.now.instant);
             if !self.is_restore
                 && let Err(error) = quotas

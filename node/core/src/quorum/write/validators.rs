@@ -61,11 +61,6 @@ impl Validators {
         }
     }
 
-    /// Returns whether a replica is left that was not asked yet.
-    pub(crate) fn has_more(&self) -> bool {
-        !self.candidates.is_empty()
-    }
-
     /// Returns whether a replica that was too slow may still validate the write.
     pub(crate) fn has_passed(&self) -> bool {
         !self.passed.is_empty()

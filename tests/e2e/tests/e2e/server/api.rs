@@ -316,9 +316,8 @@ async fn weak_and_sloppy_writes_need_no_quorum_for_their_read_with_or_without_a_
     }
 }
 
-/// The next number of a session would be refused until the fallback has delivered the write.
 #[tokio::test]
-async fn a_fallback_does_not_acknowledge_a_numbered_write() {
+async fn a_numbered_write_is_sloppy_if_its_keyspace_is() {
     let mut cluster = Cluster::start(4).await.unwrap();
     let address = cluster.address(0);
     let settings = r#"{"conflict": "siblings", "layout": "key", "quorum": "sloppy", "r": 1, "w": 3}"#;
@@ -334,7 +333,7 @@ async fn a_fallback_does_not_acknowledge_a_numbered_write() {
         let line = format!("POST /v1/data/app/{key}");
         if document(&send_to(address, &line, &[], add).await)["fallbacks"] == 1 {
             let numbered = send_to(address, &line, &[("shoal-session", &session)], add).await;
-            return assert_eq!(document(&numbered)["code"], "unavailable");
+            return assert_eq!(document(&numbered)["fallbacks"], 1);
         }
     }
     panic!("no write needed a fallback");
