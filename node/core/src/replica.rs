@@ -106,6 +106,8 @@ pub enum ReplicaEffect<T> {
     Dropped {
         to: T,
     },
+    /// A hint has entered the store. It may have waited since the node admitted it.
+    HintStored(RowKey),
     /// A blob that the node asked the store to keep is durable.
     Persisted(PersistId),
     /// A lease is durable, and with it the incarnation that it names.

@@ -164,6 +164,11 @@ impl Node {
         }
     }
 
+    pub(super) fn hint_stored(&mut self, now: Instant, key: &RowKey) {
+        let HintGroup { target, partition } = HintGroup::of(key);
+        self.repairs.handoff.stored(now, target, partition, hint_bytes(key, &[]));
+    }
+
     /// Searches a store for the hints that it contains, page by page.
     pub(super) fn search_hints(&mut self, cell: CellId, after: Option<&RowKey>, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();

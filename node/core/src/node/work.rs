@@ -163,6 +163,7 @@ impl Node {
             | ReplicaEffect::Voted { .. }
             | ReplicaEffect::ChangedKeys { .. }
             | ReplicaEffect::Dropped { .. } => unreachable!("the cell's worker delivers responses"),
+            ReplicaEffect::HintStored(key) => self.hint_stored(cx.now.instant, &key),
             ReplicaEffect::Leased => self.leased(cx.now, cell, cx.out),
             ReplicaEffect::Persisted(persist_id) => {
                 self.metadata_persisted(cx.now, persist_id, cx.out);

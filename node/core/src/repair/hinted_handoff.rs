@@ -156,6 +156,13 @@ impl Handoff {
         self.wake_for(now, target);
     }
 
+    /// Counts a hint again if a job has taken its count before it reached the store. No later job would deliver it otherwise.
+    pub fn stored(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
+        if !self.hints.is_waiting((target, partition)) {
+            self.found(now, target, partition, bytes);
+        }
+    }
+
     /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the node then
     /// searches for again.
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
@@ -670,5 +677,24 @@ mod tests {
         let pace = handoff.paces.get_mut(&target).unwrap();
         (0..100).for_each(|_| pace.on_response(Duration::from_millis(3)));
         assert!(pace.window() > before, "{pace:?}");
+    }
+
+    #[test]
+    fn a_hint_that_reaches_the_store_after_its_job_began_gets_another_job() {
+        let (mut handoff, now, target) = (Handoff::new(HandoffLimits::default()), Instant(1), NodeId(2));
+        let partition = Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 };
+        for is_late in [false, true] {
+            assert!(handoff.admit(now, (target, partition), None, 10));
+            if !is_late {
+                handoff.stored(now, target, partition, 10);
+            }
+            assert_eq!(handoff.pending_hints().0, 1);
+            handoff.begin(now, target, &mut Vec::new());
+            if is_late {
+                handoff.stored(now, target, partition, 10);
+            }
+            handoff.dropped(now, JobId(handoff.next_id));
+            assert_eq!(handoff.has_no_hints(), !is_late);
+        }
     }
 }

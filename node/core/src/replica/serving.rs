@@ -381,8 +381,9 @@ impl<T: Clone> Replica<T> {
                 self.last_space.remove(key, tenant, visible.object(), &delta)?;
             }
         }
-        // A hint is kept for another node, so it repairs nothing here.
-        if !is_hint_partition(partition) {
+        if is_hint_partition(partition) {
+            cx.out.push(ReplicaEffect::HintStored(key.clone()));
+        } else {
             self.repaired.count(cause, bytes.len());
             self.quotas.note_merged(now.instant, key, &delta);
         }

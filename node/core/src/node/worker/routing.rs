@@ -192,6 +192,7 @@ impl WorkerRun<'_> {
                 }
             }
             ReplicaEffect::Leased
+            | ReplicaEffect::HintStored(_)
             | ReplicaEffect::Persisted(_)
             | ReplicaEffect::Failed(_)
             | ReplicaEffect::Reopened { .. }

@@ -92,6 +92,10 @@ impl Hints {
         of_target.map(|((_, partition), held)| (held.queued_at, *partition)).min()
     }
 
+    pub(crate) fn is_waiting(&self, to: (NodeId, Partition)) -> bool {
+        self.held.get(&to).is_some()
+    }
+
     /// Removes and returns the count of the hints whose delivery begins. Their bytes still count towards the
     /// limits.
     pub(crate) fn take(&mut self, to: (NodeId, Partition)) -> Option<HeldHints> {

@@ -1,6 +1,7 @@
 //! Writes that the replica keeps for other nodes.
 
 use shoal_protocol::id::NodeId;
+use shoal_protocol::time::Day;
 use shoal_storage::hint_partition;
 
 use super::*;
@@ -13,6 +14,23 @@ fn while_space_is_scarce_a_principal_can_leave_few_removals_as_hints() {
 #[test]
 fn while_space_is_scarce_hints_count_towards_the_share_of_their_principal() {
     check_share(&Operation::Enable);
+}
+
+#[test]
+fn a_hint_that_is_handed_on_is_stored_and_reported_unless_its_actor_has_ended() {
+    for (last_day, has_ended) in [(Day(4), true), (Day(5), false)] {
+        let mut bench = Bench::new();
+        bench.replica.calendar.today = Day(5);
+        let dot = Dot { actor: Actor::incarnation(1).until(last_day), n: 1 };
+        let delta = Object::of_context([dot].into_iter().collect()).encode();
+        let request = ReplicaRequest::StoreHint { target: NodeId(2), place: place(0), delta };
+        let incoming = IncomingRequest::new(OTHER, bench.now.instant + PAST, hint_partition(PARTITION), None, request);
+        bench.replica.handle_request(bench.now, incoming, &mut bench.out);
+
+        let is_stored = bench.out.iter().any(|effect| matches!(effect, ReplicaEffect::HintStored(_)));
+        let is_refused = matches!(bench.responses(OTHER)[..], [PeerResponse::Refused(_)]);
+        assert_eq!((is_stored, is_refused), (!has_ended, has_ended));
+    }
 }
 
 fn check_share(operation: &Operation) {
