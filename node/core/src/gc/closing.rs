@@ -1,14 +1,14 @@
 //! Tombstone GC: closes days, and releases a node that has left.
 //!
 //! Shape: replicas refuse the actors of a day as soon as the next day has begun. Their writes can then be in two places
-//! besides their holders: in hints, and in the *leftovers* of past owners. A node that has neither *closes* the day if it is a
-//! member, and otherwise *releases* itself, so that the horizon no longer waits for it.
+//! besides their holders: in hints, and in the *leftovers* of past owners. A node that has delivered both *closes* the day if it
+//! is a member, and otherwise *releases* itself, so that the horizon no longer waits for it.
 //! Source: docs/design/tombstone-gc.md#rounds.
 //! Invariants: a day is closed for one layout, because the next one makes new leftovers. No member closes a day before all
 //! nodes that have left are released.
 
 use shoal_protocol::id::{LayoutId, NodeId};
-use shoal_protocol::time::Day;
+use shoal_protocol::time::{Day, Instant};
 use shoal_storage::rules::Rule;
 
 use super::record::Record;
@@ -19,6 +19,9 @@ use crate::cluster::metadata::{ClusterMetadata, Stability};
 pub(super) struct Closing {
     /// The day and layout of the last `Effect::SearchLeftovers`.
     searched: Option<(Day, LayoutId)>,
+    /// The hints that arrived until this time must be delivered.
+    hints_until: Option<Instant>,
+    is_second_lap: bool,
 }
 
 impl Closing {
@@ -38,10 +41,13 @@ impl Closing {
         }
 
         // A repair that was in flight can have brought rows back into a dropped partition.
-        if self.searched.replace((day, layout.id())) != self.searched {
+        let searched = Some((day, layout.id()));
+        if self.searched != searched {
+            *self = Self { searched, ..Self::default() };
             return out.push(Effect::SearchLeftovers);
         }
-        if view.own.has_hints && !Rule::HintsFirst.is_broken() {
+        let is_delivered = view.own.oldest_hint.is_none_or(|oldest| is_member && self.has_lapped(view.now, oldest));
+        if !is_delivered && !Rule::HintsFirst.is_broken() {
             return;
         }
 
@@ -53,6 +59,19 @@ impl Closing {
             record.emptied = view.revision();
         }
     }
+
+    /// Returns whether the remaining hints are harmless. Under steady sloppy writes, some can remain at all times.
+    ///
+    /// The first lap delivers the writes of the day. Such a write stays in its hint if a newer one was merged into it meanwhile.
+    /// The second lap delivers the newer one, which keeps the holders from removing the row with its tombstones.
+    fn has_lapped(&mut self, now: Instant, oldest: Instant) -> bool {
+        let is_lap_over = oldest > *self.hints_until.get_or_insert(now);
+        if is_lap_over && !self.is_second_lap {
+            (self.hints_until, self.is_second_lap) = (Some(now), true);
+            return false;
+        }
+        is_lap_over
+    }
 }
 
 /// Returns whether this node must exchange no rows with `peer`, because a round without the peer has begun. A write that a
@@ -63,4 +82,17 @@ pub(crate) fn is_closed_to(metadata: &ClusterMetadata, me: NodeId, peer: NodeId)
         let closed = stability.members.get(&me).and_then(|own| own.closed);
         closed.is_some_and(|(day, _, layout)| day > stability.horizon.day && layout == target.id())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_that_keep_arriving_hold_a_day_open_for_two_laps() {
+        let mut closing = Closing::default();
+        let checks = [(10, 5), (20, 10), (30, 11), (40, 30), (50, 31)];
+        let lapped = checks.map(|(now, oldest)| closing.has_lapped(Instant(now), Instant(oldest)));
+        assert_eq!(lapped, [false, false, false, false, true]);
+    }
 }

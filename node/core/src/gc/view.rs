@@ -40,7 +40,8 @@ pub(crate) struct StoreReadiness {
     pub(crate) flushed: Vec<Lsn>,
     /// The horizon of the last `Effect::Purge` that all stores have finished.
     pub(crate) purged: Day,
-    pub(crate) has_hints: bool,
+    /// When the oldest hint arrived that is not delivered yet.
+    pub(crate) oldest_hint: Option<Instant>,
     /// Whether the node may have rows of partitions that it gave away.
     pub(crate) has_leftovers: bool,
 }

@@ -129,7 +129,7 @@ impl Node {
             is_flushed: stores().all(Store::is_past_barrier),
             flushed: stores().map(Store::flushed_through).collect(),
             purged: stores().map(Store::purged).min().unwrap_or_default(),
-            has_hints: !self.repairs.handoff.has_no_hints(),
+            oldest_hint: self.repairs.handoff.pending_hints().1,
             has_leftovers: !self.routing.lists.is_empty() || !self.rebalancing.has_dropped_leftovers(),
         }
     }

@@ -217,7 +217,7 @@ impl Handoff {
     }
 
     /// Returns the number of hints that are not delivered yet, and when the oldest one was stored.
-    fn pending_hints(&self) -> (u64, Option<Instant>) {
+    pub(crate) fn pending_hints(&self) -> (u64, Option<Instant>) {
         let held = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
             JobSource::Feed(_) => None,
