@@ -148,9 +148,12 @@ impl TombstoneGc {
 
     fn follow_horizon(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         let horizon = view.stability().horizon.day;
-        if !self.record.follow(view) && !self.is_outdated() && !Rule::OutdatedIsSetAside.is_broken() {
+        let unlisted = view.rings.map(|rings| view.revision().filter(|_| !rings.lists(view.me)));
+        let follows = unlisted.is_none_or(|unlisted| self.record.follow(&view.stability().horizon, view.me, unlisted));
+        if !follows && !self.is_outdated() && !Rule::OutdatedIsSetAside.is_broken() {
             tracing::warn!(
-                "this data directory has missed tombstone GC; its files will be set aside (docs/runbooks/away-node.md)"
+                "this data directory has missed tombstone GC: the node stops serving, and sets its files aside once each \
+                 partition has a complete replica; start the other nodes (docs/runbooks/away-node.md#an-outdated-data-directory)"
             );
             self.outdated = Some(Outdated::default());
         }
@@ -239,5 +242,3 @@ const IDLE_PERIOD: Duration = Duration::from_secs(60);
 const BUSY_PERIOD: Duration = Duration::from_millis(500);
 /// Fewest checks in a day, however short it is.
 const CHECKS_PER_DAY_MIN: u32 = 16;
-/// Time after which anti-entropy exchanges that a step waits for are requested again.
-const ANTI_ENTROPY_RETRY: Duration = Duration::from_secs(10);

@@ -111,14 +111,11 @@ impl Object {
     /// Returns whether the actor that has made this delta has ended by `day`.
     #[must_use]
     pub fn is_of_ended_actor(&self, day: Day) -> bool {
-        self.context.actors().all(|actor| actor.has_ended_by(day)) || self.has_ended_content(day)
-    }
-
-    /// Returns whether the object has live content of an actor that has ended by `day`.
-    fn has_ended_content(&self, day: Day) -> bool {
         let mut has_total = false;
         self.body.each_cell(&mut |actor, cell| has_total |= cell.is_live() && actor.has_ended_by(day));
-        has_total || self.body.dots().any(|dot| dot.actor.has_ended_by(day))
+        has_total
+            || self.body.dots().any(|dot| dot.actor.has_ended_by(day))
+            || self.context.actors().all(|actor| actor.has_ended_by(day))
     }
 
     /// Returns the latest day for which this object claims to have all writes, by a floor or a sum. A merge with it can

@@ -11,8 +11,7 @@ use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Lsn, NodeId, Partition};
 use shoal_protocol::time::{Day, WallTime};
 
-use super::GcView;
-use crate::cluster::metadata::{RoundId, Stability};
+use crate::cluster::metadata::{Horizon, RoundId, Stability};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -70,17 +69,16 @@ impl Record {
     }
 
     /// Follows the horizon. Returns false if the directory is outdated: it may have had rows before the horizon's round, and
-    /// has not settled that day.
-    pub(super) fn follow(&mut self, view: &GcView<'_>) -> bool {
-        let (Some(rings), horizon) = (view.rings, &view.stability().horizon) else { return true };
+    /// has not settled that day. `unlisted` is the revision of the node's role, if no active layout lists the node.
+    pub(super) fn follow(&mut self, horizon: &Horizon, me: NodeId, unlisted: Option<u32>) -> bool {
         if self.followed >= Some(horizon.day) {
             return true;
         }
         if self.followed.is_none() {
-            self.emptied = view.revision().filter(|_| !rings.lists(view.me));
+            self.emptied = unlisted;
         } else if let Some(settled) = self.settled.as_ref().filter(|settled| settled.day >= horizon.day) {
             self.flushed.clone_from(&settled.flushed);
-        } else if horizon.revisions.get(&view.me).copied() > self.emptied {
+        } else if horizon.revisions.get(&me).copied() > self.emptied {
             // A node that has joined since the round has no role in it, or the one under which it was empty.
             return false;
         }
@@ -139,6 +137,19 @@ mod tests {
         for (lsn, followed, settled) in [(9, Day(9), Day(10)), (7, Day(9), Day::NONE), (6, Day::NONE, Day::NONE)] {
             record.check_rows(&[Lsn(60), Lsn(lsn)]);
             assert_eq!((record.followed, record.settled_day()), (Some(followed), settled));
+        }
+    }
+
+    #[test]
+    fn a_node_that_joins_as_a_round_ends_is_outdated_only_if_it_had_rows_before() {
+        let me = NodeId(1);
+        for (unlisted, in_round, follows) in
+            [(None, None, true), (Some(2), Some(2), true), (Some(2), Some(3), false), (None, Some(1), false)]
+        {
+            let mut record = Record::default();
+            assert!(record.follow(&Horizon { day: Day(9), ..Horizon::default() }, me, unlisted));
+            let revisions = in_round.map(|revision| (me, revision)).into_iter().collect();
+            assert_eq!(record.follow(&Horizon { day: Day(10), revisions }, me, None), follows);
         }
     }
 }

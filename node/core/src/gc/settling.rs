@@ -7,6 +7,7 @@
 //! at most once, so that two rounds cannot end with the same day.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
@@ -14,7 +15,7 @@ use shoal_storage::rules::Rule;
 
 use super::record::{Record, Settlement};
 use super::round::{Round, partitions_of};
-use super::{ANTI_ENTROPY_RETRY, Effect, GcView};
+use super::{Effect, GcView};
 
 #[derive(Debug, Default)]
 pub(super) struct Settling {
@@ -102,3 +103,6 @@ impl RoundExchanges {
         exchanges
     }
 }
+
+/// Time after which anti-entropy exchanges that a step waits for are requested again.
+const ANTI_ENTROPY_RETRY: Duration = Duration::from_secs(10);

@@ -258,6 +258,7 @@ mod tests {
     use shoal_storage::{CellId, LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
 
     use super::*;
+    use crate::cluster::metadata::{MetadataInput, Stability};
 
     #[test]
     fn the_dots_of_an_unused_delta_are_not_stored() {
@@ -345,5 +346,23 @@ mod tests {
         (0..4_096).for_each(|_| rig.peer_request(bind.clone()));
         assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
         assert_eq!(rig.refusals.last(), Some(&Refusal::overloaded(Resource::Requests)));
+    }
+
+    #[test]
+    fn a_member_that_has_closed_a_day_takes_no_rows_of_a_removed_node() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let apply = ReplicaRequest::Apply { place, delta: Object::default().encode(), cause: ApplyCause::Handoff };
+        let call = rig.node.without_view(Duration::from_secs(1), PeerRequest::Replica(apply));
+        let served = |rig: &Rig| [1, 2].map(|from| rig.node.shares_horizon(NodeId(from), &call));
+        assert_eq!(served(&rig), [true, true]);
+
+        // With the entry of another store, the round cannot end.
+        let (mut news, mut effects) = (Stability::default(), Vec::new());
+        let layout = rig.node.cluster.metadata.target().unwrap().id();
+        news.members.entry(NodeId(1)).or_default().closed = Some((Day(5), Actor(7), layout));
+        rig.node.notify_metadata(super::super::rig::now(), MetadataInput::Stability(Box::new(news)), &mut effects);
+        rig.perform(effects);
+        assert_eq!(served(&rig), [true, false]);
     }
 }

@@ -128,12 +128,11 @@ impl<T: Copy> ReportView<'_, T> {
         metrics
     }
 
-    fn gc_metrics(&self) -> [(&'static str, u64); 5] {
-        let GcReport { today, horizon, awaited, .. } = &self.tombstone_gc;
+    fn gc_metrics(&self) -> [(&'static str, u64); 4] {
+        let GcReport { today, horizon, .. } = &self.tombstone_gc;
         let late_days = if horizon.is_none() { 0 } else { today.previous().0.saturating_sub(horizon.0) };
         [
             ("horizon_late_days", late_days.into()),
-            ("horizon_awaited_nodes", awaited.len() as u64),
             ("gc_purged_rows", self.stores.purged.keys),
             ("gc_purged_bytes", self.stores.purged.bytes),
             ("set_aside_directories", self.view.state.set_aside.len() as u64),

@@ -4,7 +4,7 @@ import { byName, counted, percentDone, progressText, sentence, total } from './d
 
 const LEVELS = ['bad', 'warn', 'good'];
 // The runbook for a warning of the node, by a phrase in the warning.
-const RUNBOOKS = [[/the disk/, 'full-disk'], [/tombstones/, 'away-node'], [/lost data|hints use/, 'lost-node'], [/memtables/, 'growing']];
+const RUNBOOKS = [[/the disk/, 'full-disk'], [/lost data|hints use/, 'lost-node'], [/memtables/, 'growing']];
 // A warning can also end with the path of its runbook.
 const CITATION = / \(docs\/runbooks\/([\w-]+)\.md[#\w-]*\)$/;
 const NAMES_COUNT_MAX = 4;
