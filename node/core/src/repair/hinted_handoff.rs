@@ -227,12 +227,6 @@ impl Handoff {
         })
     }
 
-    /// Whether hints use more than half of their space.
-    #[must_use]
-    pub fn is_half_full(&self) -> bool {
-        self.hints.bytes() > self.limits.hint_bytes_max as u64 / 2
-    }
-
     /// Returns when `tick` must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {

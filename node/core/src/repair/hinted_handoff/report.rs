@@ -9,6 +9,12 @@ use shoal_protocol::time::Instant;
 use super::{Handoff, JobSource};
 
 impl Handoff {
+    /// Whether hints use more than half of their space.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
+        self.hints.bytes() > self.limits.hint_bytes_max as u64 / 2
+    }
+
     /// Returns what each target may not have yet, ordered by node.
     #[must_use]
     pub fn undelivered(&self, now: Instant) -> Vec<HandoffBacklog> {
