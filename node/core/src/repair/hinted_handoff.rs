@@ -156,6 +156,13 @@ impl Handoff {
         self.wake_for(now, target);
     }
 
+    /// Counts a hint again if a job has taken its count before it reached the store. No later job would deliver it otherwise.
+    pub fn stored(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
+        if !self.hints.is_waiting((target, partition)) {
+            self.found(now, target, partition, bytes);
+        }
+    }
+
     /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the node then
     /// searches for again.
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
@@ -210,7 +217,7 @@ impl Handoff {
     }
 
     /// Returns the number of hints that are not delivered yet, and when the oldest one was stored.
-    fn pending_hints(&self) -> (u64, Option<Instant>) {
+    pub(crate) fn pending_hints(&self) -> (u64, Option<Instant>) {
         let held = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
             JobSource::Feed(_) => None,
@@ -218,12 +225,6 @@ impl Handoff {
         held.fold(self.hints.pending(), |(count, oldest), (more, at)| {
             (count + more, Some(oldest.map_or(at, |oldest| oldest.min(at))))
         })
-    }
-
-    /// Whether hints use more than half of their space.
-    #[must_use]
-    pub fn is_half_full(&self) -> bool {
-        self.hints.bytes() > self.limits.hint_bytes_max as u64 / 2
     }
 
     /// Returns when `tick` must be called next.
@@ -670,5 +671,24 @@ mod tests {
         let pace = handoff.paces.get_mut(&target).unwrap();
         (0..100).for_each(|_| pace.on_response(Duration::from_millis(3)));
         assert!(pace.window() > before, "{pace:?}");
+    }
+
+    #[test]
+    fn a_hint_that_reaches_the_store_after_its_job_began_gets_another_job() {
+        let (mut handoff, now, target) = (Handoff::new(HandoffLimits::default()), Instant(1), NodeId(2));
+        let partition = Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 };
+        for is_late in [false, true] {
+            assert!(handoff.admit(now, (target, partition), None, 10));
+            if !is_late {
+                handoff.stored(now, target, partition, 10);
+            }
+            assert_eq!(handoff.pending_hints().0, 1);
+            handoff.begin(now, target, &mut Vec::new());
+            if is_late {
+                handoff.stored(now, target, partition, 10);
+            }
+            handoff.dropped(now, JobId(handoff.next_id));
+            assert_eq!(handoff.has_no_hints(), !is_late);
+        }
     }
 }
