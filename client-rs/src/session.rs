@@ -192,6 +192,11 @@ impl Session {
         self.last_dot
     }
 
+    /// Returns the place of each counter that the session has added to.
+    pub fn counter_places(&self) -> impl Iterator<Item = &Place> {
+        self.totals.places()
+    }
+
     /// Returns whether the session has expired.
     #[must_use]
     pub fn is_over(&self, wall: WallTime) -> bool {

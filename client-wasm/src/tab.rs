@@ -340,7 +340,10 @@ impl Tab {
                 Effect::Watch { collection, cursor } => self.subscribe(collection, cursor, out),
                 Effect::Unwatch(collection) => self.unsubscribe(&collection),
                 Effect::Reconnect => self.hang_up(now, None, out),
-                Effect::Changed(place) => out.push(Action::Changed(place)),
+                Effect::Changed(place) => {
+                    self.note_change(&place);
+                    out.push(Action::Changed(place));
+                }
                 Effect::PageChanged(start) => out.push(Action::PageChanged(start)),
                 Effect::CollectionChanged(collection) => out.push(Action::CollectionChanged(collection)),
                 Effect::Resolved { write, outcome } => out.push(Action::Resolved { write, outcome }),

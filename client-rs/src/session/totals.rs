@@ -25,6 +25,10 @@ impl TotalsTable {
         self.0.get(&(place.clone(), path.clone())).copied().unwrap_or_default()
     }
 
+    pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
+        self.0.iter().filter(|(_, running)| running.totals != Totals::default()).map(|((place, _), _)| place)
+    }
+
     /// Returns whether there is capacity for this counter's total.
     pub(super) fn has_capacity(&self, place: &Place, path: &Path) -> bool {
         self.0.len() < COUNTERS_MAX || self.0.contains_key(&(place.clone(), path.clone()))

@@ -43,7 +43,7 @@ pub(super) struct StoredIdentity {
 
 #[derive(Debug, Default)]
 pub(super) struct Minter {
-    session: Option<Session>,
+    pub(super) session: Option<Session>,
     /// Whether the session can remember no further counter total.
     is_full: bool,
     witnessed: Option<Actor>,

@@ -86,6 +86,18 @@ impl Replica {
         self.held.held_keys(collection)
     }
 
+    /// Returns the keys of a collection with counters that the session has added to.
+    #[must_use]
+    pub fn counter_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
+        let mut keys = SortedSet::new();
+        if let Some(session) = &self.minter.session {
+            for place in session.counter_places().filter(|place| collection.has(place)) {
+                keys.insert(place.key.clone());
+            }
+        }
+        keys
+    }
+
     /// Returns the keyspaces that were looked up.
     pub fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceInfo> {
         self.keyspaces.iter()

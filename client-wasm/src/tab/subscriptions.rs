@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use shoal_client::watching::{WatchEvent, Watching};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::ClientResponse;
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, Row};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
@@ -43,16 +43,18 @@ pub(super) struct Subscription {
     /// Set while the whole collection is sent again: the held keys that have not come yet. Keys that are left
     /// at the end no longer exist.
     unnamed: Option<SortedSet<Bytes>>,
+    /// Keys that are read one by one if the listing lacks them. The listing may be older than a local write. It also has no
+    /// tombstones, which tell how much of the session's running totals was deleted.
+    to_read: SortedSet<Bytes>,
+    /// The one of these that the open request reads.
+    reading: Option<Place>,
 }
 
 impl Tab {
     pub(super) fn subscribe(&mut self, collection: Collection, cursor: Option<Bytes>, out: &mut Vec<Action>) {
         let place = Place { keyspace: collection.keyspace, collection: collection.name.clone(), key: Bytes::new() };
         let kept = cursor.and_then(|cursor| codec::decode::<Watching>(&cursor).ok());
-        // Only held keys can turn out to be gone. If none are held, the first transmission can be interrupted and
-        // continue from its cursor.
-        let held = || Some(self.replica.held_keys(&collection)).filter(|held| !held.is_empty());
-        let unnamed = if kept.is_none() { held() } else { None };
+        let is_new = kept.is_none();
         let watching = kept.unwrap_or_else(|| Watching::new(place, true));
         self.unsubscribe(&collection);
         self.subscriptions.push(Subscription {
@@ -61,9 +63,32 @@ impl Tab {
             request: None,
             is_live: false,
             is_idle: false,
-            unnamed,
+            unnamed: None,
+            to_read: SortedSet::new(),
+            reading: None,
         });
+        if is_new {
+            self.begin_listing(&collection);
+        }
         self.continue_subscription(collection, out);
+    }
+
+    fn begin_listing(&mut self, collection: &Collection) {
+        let (held, counters) = (self.replica.held_keys(collection), self.replica.counter_keys(collection));
+        if let Some(subscription) = self.subscription(collection) {
+            // Only held keys can turn out to be gone. Without any, the listing can be interrupted and continue from its cursor.
+            subscription.unnamed = (!held.is_empty()).then_some(held);
+            subscription.to_read = counters;
+        }
+    }
+
+    /// Keeps a listing in progress from dropping a key that has changed locally.
+    pub(super) fn note_change(&mut self, place: &Place) {
+        if let Some(Subscription { unnamed: Some(unnamed), to_read, .. }) = self.subscription(&Collection::of(place))
+            && unnamed.contains(&place.key)
+        {
+            to_read.insert(place.key.clone());
+        }
     }
 
     pub(super) fn subscription(&mut self, collection: &Collection) -> Option<&mut Subscription> {
@@ -88,7 +113,10 @@ impl Tab {
     /// Sends the next request of a subscription.
     fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
         let Some(subscription) = self.subscription(&collection) else { return };
-        let body = BrowserRequest::Data(subscription.watching.request());
+        let body = BrowserRequest::Data(match subscription.reading.clone() {
+            Some(place) => DataRequest::Get(Get { place, r: None, min_ctx: None }),
+            None => subscription.watching.request(),
+        });
         let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
         if let Some(subscription) = self.subscription(&collection) {
             subscription.request = request;
@@ -111,7 +139,14 @@ impl Tab {
         };
         let horizon = response.horizon();
         let has_caught_up = !subscription.is_live && subscription.watching.is_waiting() && ends_backlog(&response);
-        let Some(mut events) = subscription.watching.on_response(response) else {
+        let events = match (subscription.reading.take(), response) {
+            (Some(Place { collection, key, .. }), ClientResponse::Got(got)) => {
+                let row = Row { collection, key, object: got.object, context: Some(got.context) };
+                Some(vec![WatchEvent::Changed(row), WatchEvent::CaughtUp])
+            }
+            (_, response) => subscription.watching.on_response(response),
+        };
+        let Some(mut events) = events else {
             return self.subscription_failed(now, collection, QueryError::Incomplete, out);
         };
         if has_caught_up {
@@ -130,6 +165,7 @@ impl Tab {
         for event in events {
             if let WatchEvent::Changed(row) = event {
                 subscription.unnamed.as_mut().map(|unnamed| unnamed.remove(&row.key));
+                subscription.to_read.remove(&row.key);
                 rows.push(row);
             } else {
                 end = Some(event);
@@ -141,12 +177,7 @@ impl Tab {
         }
         match end {
             Some(WatchEvent::CaughtUp) => self.caught_up(now, collection, out),
-            Some(WatchEvent::Restarted) => {
-                let unnamed = Some(self.replica.held_keys(collection));
-                if let Some(subscription) = self.subscription(collection) {
-                    subscription.unnamed = unnamed;
-                }
-            }
+            Some(WatchEvent::Restarted) => self.begin_listing(collection),
             Some(WatchEvent::Changed(_)) | None => {}
         }
 
@@ -169,6 +200,10 @@ impl Tab {
 
     fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
         let Some(subscription) = self.subscription(collection) else { return };
+        if let Some(key) = subscription.to_read.pop_first() {
+            subscription.reading = Some(Place { key, ..subscription.watching.place().clone() });
+            return;
+        }
         subscription.is_live = true;
         let gone = subscription.unnamed.take().unwrap_or_default();
         let cursor = codec::encode(&subscription.watching).freeze();

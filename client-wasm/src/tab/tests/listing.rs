@@ -1,20 +1,68 @@
 //! Tests of a collection that is listed again.
 
 use shoal_protocol::client::Written;
+use shoal_protocol::object::merge;
 
 use super::*;
+
+impl Rig {
+    /// Writes a key, and acknowledges that before the open request of the subscription. Returns the delta.
+    fn write_acked(&mut self, id: WriteId, key: &'static str, operation: Operation) -> Object {
+        let write = LocalWrite { id, place: place(key), operation, basis: Basis::Now };
+        self.act(|tab, out| tab.write(now(), write, out));
+        self.in_flight.reverse();
+        let (context, delta) = (EncodedContext(Bytes::from_static(b"sealed")), Bytes::new());
+        let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(2), delta, at_least_once: false };
+        let Data(DataRequest::Write(write)) = self.respond(ClientResponse::Written(written)) else {
+            panic!("no write")
+        };
+        Object::decode(&write.delta).unwrap()
+    }
+
+    /// Responds to the read that ends a listing.
+    fn show(&mut self, object: &Object) {
+        let (object, context) = (object.encode(), EncodedContext(Bytes::from_static(b"sealed")));
+        let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
+        assert!(matches!(self.respond(ClientResponse::Got(got)), Data(DataRequest::Get(_))));
+        assert_eq!(self.state(), SubscriptionState::Live);
+    }
+}
+
+fn deleted(object: &Object) -> Object {
+    let mint = Mint { dot: Dot { actor: Actor(8), n: 1 }, prev: 0, hlc: Hlc(9), total: None };
+    merge(object, &bind(&Operation::Delete, &mint, object).unwrap())
+}
+
+#[test]
+fn a_key_that_is_written_during_a_listing_stays_unless_a_read_shows_it_deleted() {
+    for is_deleted in [false, true] {
+        let mut rig = Rig::holding();
+        rig.changes(vec![], None);
+        let written =
+            merge(&object(1), &rig.write_acked(WriteId(1), "a", Operation::Replace { value: Value::json("2") }));
+        rig.list(vec![]);
+        assert_eq!(rig.view("a"), shown(2));
+        rig.show(&if is_deleted { deleted(&written) } else { written });
+        assert_eq!(rig.view("a"), if is_deleted { Some(View::Absent) } else { shown(2) });
+    }
+}
+
+#[test]
+fn a_counter_that_a_listing_lacks_does_not_show_its_deleted_amounts_again() {
+    let mut rig = Rig::holding();
+    let added = rig.write_acked(WriteId(1), "votes", Operation::CounterAdd { by: 5 });
+    rig.changes(vec![], None);
+    rig.list(vec![]);
+    rig.show(&deleted(&added));
+    assert_eq!((rig.view("a"), rig.view("votes")), (Some(View::Absent), Some(View::Absent)));
+    rig.write_acked(WriteId(2), "votes", Operation::CounterAdd { by: 1 });
+    assert_eq!(rig.view("votes"), Some(View::Counter(1)));
+}
 
 #[test]
 fn an_own_key_that_was_deleted_before_a_watch_reported_it_is_gone_after_a_new_listing() {
     let mut rig = Rig::holding();
-    let operation = Operation::Replace { value: Value::json("2") };
-    let write = LocalWrite { id: WriteId(1), place: place("own"), operation, basis: Basis::Now };
-    rig.act(|tab, out| tab.write(now(), write, out));
-    // The write gets its response before the watch.
-    rig.in_flight.reverse();
-    let (context, delta) = (EncodedContext(Bytes::from_static(b"sealed")), Bytes::new());
-    let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(2), delta, at_least_once: false };
-    rig.respond(ClientResponse::Written(written));
+    rig.write_acked(WriteId(1), "own", Operation::Replace { value: Value::json("2") });
     assert_eq!((rig.view("own"), rig.tab.replica().pending_count()), (shown(2), 0));
 
     rig.changes(vec![], None);
