@@ -49,27 +49,38 @@ impl KeyspaceSpec {
         Self { class: ReplicationClass { n: 3, r: 0, w: 0 }, layout, kind, no_dictionary: false }
     }
 
-    /// Sets the quorum mode, if the kind has that setting.
+    /// Returns the settings with this quorum mode and default lifetime; `None` if the kind does not allow them.
     #[must_use]
-    pub const fn with_quorum(mut self, new: QuorumMode) -> Self {
-        match &mut self.kind {
-            KeyspaceKind::Merging { quorum, .. } => *quorum = new,
-            KeyspaceKind::Consistent => {}
+    pub const fn changed(self, quorum: QuorumMode, ttl_s: Option<u32>) -> Option<Self> {
+        match self.kind {
+            KeyspaceKind::Merging { conflict, ttl_max_s, .. } => {
+                Some(Self { kind: KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s }, ..self })
+            }
+            KeyspaceKind::Consistent if matches!((quorum, ttl_s), (QuorumMode::Strict, None)) => Some(self),
+            KeyspaceKind::Consistent => None,
         }
-        self
     }
 
-    /// Sets the default lifetime in seconds, if the kind has that setting.
+    /// Sets the quorum mode.
+    ///
+    /// # Panics
+    /// If a consistent keyspace is made sloppy. Use `changed` for input.
     #[must_use]
-    pub const fn with_ttl(mut self, new: Option<u32>) -> Self {
-        match &mut self.kind {
-            KeyspaceKind::Merging { ttl_s, .. } => *ttl_s = new,
-            KeyspaceKind::Consistent => {}
-        }
-        self
+    pub const fn with_quorum(self, quorum: QuorumMode) -> Self {
+        self.changed(quorum, self.ttl_s()).expect("a consistent keyspace has strict quorums")
+    }
+
+    /// Sets the default lifetime in seconds.
+    ///
+    /// # Panics
+    /// If a consistent keyspace is given one. Use `changed` for input.
+    #[must_use]
+    pub const fn with_ttl(self, ttl_s: Option<u32>) -> Self {
+        self.changed(self.quorum(), ttl_s).expect("a consistent keyspace has no default lifetime")
     }
 
     /// Returns the rule by which objects are viewed. The value of a consistent key is a sibling of its hidden `Ledger`.
+    /// To learn whether users see siblings, match on `kind`.
     #[must_use]
     pub const fn conflict(&self) -> Conflict {
         match self.kind {

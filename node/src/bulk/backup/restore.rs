@@ -232,7 +232,8 @@ impl Restore<'_> {
         let there = saved.settings.0;
         // A default ttl would shorten the life of values without an expiry. An expiring keyspace has no such values.
         let is_ttl_right = here.ttl_s().is_none() || here.ttl_max_s().is_some();
-        if (here.layout, here.with_quorum(there.quorum()).with_ttl(there.ttl_s()).kind) != (there.layout, there.kind)
+        let kind = here.changed(there.quorum(), there.ttl_s()).map(|spec| spec.kind);
+        if (here.layout, kind) != (there.layout, Some(there.kind))
             || !is_ttl_right
             || there.no_dictionary && !here.no_dictionary
         {

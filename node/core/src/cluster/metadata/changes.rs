@@ -320,11 +320,10 @@ fn set(
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let info = state.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })?;
     let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum()), change.ttl_s.unwrap_or(info.spec.ttl_s()));
-    let spec = info.spec.with_quorum(quorum).with_ttl(ttl_s);
-    if (spec.quorum(), spec.ttl_s()) != (quorum, ttl_s) {
+    let Some(spec) = info.spec.changed(quorum, ttl_s) else {
         let reason = "a consistent keyspace has neither `quorum` nor `ttl`; use a lease for a value that must expire";
         return Err(RequestError::BadRequest { reason: reason.into() });
-    }
+    };
     check(&info.name, &spec)?;
     if change == KeyspaceChange::default() {
         return Ok((info, None));

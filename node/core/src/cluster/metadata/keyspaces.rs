@@ -58,7 +58,7 @@ impl KeyspaceRecord {
     }
 
     pub(super) fn info(&self, id: KeyspaceId) -> KeyspaceInfo {
-        let spec = self.created_as.with_quorum(self.quorum.val).with_ttl(self.ttl_s.val);
+        let spec = self.created_as.changed(self.quorum.val, self.ttl_s.val).unwrap_or(self.created_as);
         KeyspaceInfo { id, name: self.name.clone(), spec }
     }
 
