@@ -124,8 +124,11 @@ impl<T: Copy> Coordinator<T> {
                 client.account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&client.account, WatchDemand::of(watch))?;
             }
-            let subject = request.subject();
-            self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
+            // The requests of these tasks are counted instead.
+            if !matches!(request, DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_)) {
+                let subject = request.subject();
+                self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
+            }
             Execution::of(around, &client, request, refusal_of_parts)
         });
 
