@@ -18,13 +18,12 @@ use shoal_protocol::watch::Changes;
 use super::{RequestResult, TaskContext};
 use crate::quorum::backup::check_not_older;
 use crate::quorum::size::bytes_of;
-use crate::quorum::{CONFIRMED_ROWS_MAX, OVERLOADED, Step};
+use crate::quorum::{CONFIRMED_ROWS_MAX, OVERLOADED};
 
 /// A response that waits for the reads of its rows.
 #[derive(Debug)]
 pub(crate) struct Confirming {
-    /// `None` once the client has its response.
-    response: Option<ClientResponse>,
+    response: ClientResponse,
     keyspace: KeyspaceId,
     is_pinned: bool,
     /// Rows whose read has begun.
@@ -40,15 +39,20 @@ impl Confirming {
     /// Takes the response of a watch, or of the read of a backup, which `is_pinned`.
     pub(crate) fn new(keyspace: KeyspaceId, is_pinned: bool, response: ClientResponse) -> Self {
         let (bytes, absent) = (bytes_of(&response), BTreeSet::new());
-        Self { response: Some(response), keyspace, is_pinned, begun_count: 0, reading_count: 0, absent, bytes }
+        Self { response, keyspace, is_pinned, begun_count: 0, reading_count: 0, absent, bytes }
     }
 
-    /// Begins further reads. A client with many requests gets one at a time.
+    /// Begins further reads, or responds after the last. A client with many requests gets one at a time.
     pub(super) fn read_rows(&mut self, cx: &mut TaskContext<'_>) {
-        if let Some(response) = self.response.take_if(|response| rows_of(response).is_empty()) {
-            return cx.respond(Ok(response));
+        let response = &mut self.response;
+        if self.reading_count == 0 && self.begun_count == rows_of(response).len() {
+            if let ClientResponse::Page(page) = response {
+                let mut indexes = 0..;
+                page.rows.retain(|_| indexes.next().is_some_and(|index| !self.absent.contains(&index)));
+            }
+            return cx.respond(Ok(std::mem::replace(response, ClientResponse::Page(Page::default()))));
         }
-        let Some(response) = &mut self.response else { return };
+
         let free_count = CONFIRMED_ROWS_MAX.saturating_sub(cx.client.account.requests_count());
         let count = free_count.max(usize::from(self.reading_count == 0));
         for row in rows_of(response)[self.begun_count..].iter().take(count) {
@@ -62,24 +66,17 @@ impl Confirming {
     pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
         match self.record(index, result) {
             _ if !cx.reservation.grow_to(self.bytes) => cx.respond(Err(OVERLOADED)),
-            Step::Pending => self.read_rows(cx),
-            Step::Respond(result) => cx.respond(result),
+            Ok(()) => self.read_rows(cx),
+            Err(error) => cx.respond(Err(error)),
         }
     }
 
-    /// Takes the read of the row at `index`. Responds to the client after the last one, or after an error.
-    fn record(&mut self, index: usize, result: RequestResult) -> Step {
-        let Some(response) = &mut self.response else { return Step::Pending };
-        let got = match result {
-            Ok(ClientResponse::Got(got)) => got,
-            Ok(_) => return self.fail(RequestError::Unsupported),
-            Err(error) => return self.fail(error),
-        };
-
-        if self.is_pinned
-            && let Err(error) = check_not_older(&got.object, &rows_of(response)[index].object)
-        {
-            return self.fail(error);
+    /// Takes the read of the row at `index`.
+    fn record(&mut self, index: usize, result: RequestResult) -> Result<(), RequestError> {
+        let ClientResponse::Got(got) = result? else { return Err(RequestError::Unsupported) };
+        let response = &mut self.response;
+        if self.is_pinned {
+            check_not_older(&got.object, &rows_of(response)[index].object)?;
         }
 
         // A page has no absent rows.
@@ -92,19 +89,7 @@ impl Confirming {
         row.object = got.object;
         row.context = row.context.as_ref().map(|_| got.context);
         self.reading_count -= 1;
-        if self.reading_count > 0 || self.begun_count < rows_of(response).len() {
-            return Step::Pending;
-        }
-
-        if let ClientResponse::Page(page) = response {
-            let mut indexes = 0..;
-            page.rows.retain(|_| indexes.next().is_some_and(|index| !self.absent.contains(&index)));
-        }
-        self.response.take().map_or(Step::Pending, |response| Step::Respond(Ok(response)))
-    }
-
-    fn fail(&mut self, error: RequestError) -> Step {
-        self.response.take().map_or(Step::Pending, |_| Step::Respond(Err(error)))
+        Ok(())
     }
 }
 
@@ -138,12 +123,11 @@ mod tests {
                 context: None,
             }];
             let page = Page { rows, complete: true, horizon: Day::NONE, ..Page::default() };
-            let (response, keyspace, absent) = (Some(ClientResponse::Page(page)), KeyspaceId(1), BTreeSet::new());
-            let mut confirming =
-                Confirming { response, keyspace, is_pinned, begun_count: 1, reading_count: 1, absent, bytes: 0 };
+            let mut confirming = Confirming::new(KeyspaceId(1), is_pinned, ClientResponse::Page(page));
+            confirming.reading_count = 1;
             let (object, context) = (state(ballot).shown().encode(), EncodedContext(Bytes::new()));
             let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
-            matches!(confirming.record(0, Ok(ClientResponse::Got(got))), Step::Respond(Ok(_)))
+            confirming.record(0, Ok(ClientResponse::Got(got))).is_ok()
         };
         assert_eq!([is_confirmed(true, 1), is_confirmed(true, 2), is_confirmed(false, 1)], [false, true, true]);
     }
