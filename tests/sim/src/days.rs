@@ -11,7 +11,7 @@ mod users;
 
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{QuorumMode, SessionGrant};
+use shoal_protocol::client::{Operate, QuorumMode, SessionGrant};
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Day, Now};
 
@@ -32,6 +32,13 @@ pub(crate) trait Cluster {
         (None, None)
     }
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome;
+    /// Draws whether a write is numbered. That needs real coordinators.
+    fn draw_numbered(&mut self) -> bool {
+        false
+    }
+    fn write_numbered(&mut self, _grant: SessionGrant, _number: u32, _operate: Operate) -> Outcome {
+        Outcome::Unknown
+    }
     /// Writes without a session.
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome;
 }

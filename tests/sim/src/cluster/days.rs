@@ -268,6 +268,20 @@ impl Cluster for Sim {
         self.outcome(response)
     }
 
+    fn draw_numbered(&mut self) -> bool {
+        self.world.dice.percent(25)
+    }
+
+    fn write_numbered(&mut self, grant: SessionGrant, number: u32, operate: Operate) -> Outcome {
+        let response = self.send_as(grant, DataRequest::Numbered { operate: Box::new(operate), number });
+        if let Some(Err(error @ RequestError::NumberReused { .. })) = &response {
+            self.world.find("honest responses", format!("a correct numbered write was told: {error}"));
+        } else if matches!(response, Some(Ok(_))) {
+            self.world.count("numbered writes");
+        }
+        self.outcome(response)
+    }
+
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if observed.is_some() { (None, None) } else { self.draw_quorum() };

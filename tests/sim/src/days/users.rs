@@ -1,6 +1,7 @@
 //! The users of a history: their sessions, their old copies, and the writes that they may send again.
 
 use shoal_client::session::{BoundOperation, Intent, Observed, Session, Verdict};
+use shoal_protocol::client::{Operate, SessionGrant};
 use shoal_protocol::object::Object;
 
 use super::ledger::{Change, Key};
@@ -16,15 +17,27 @@ pub(crate) struct Users {
     old_reads: Vec<(usize, Observed)>,
     /// Bound operations, whether they were sent or not.
     outbox: Vec<(usize, BoundOperation, Change)>,
+    /// Numbered writes, whether they were sent or not.
+    numbered: Vec<KeptNumbered>,
     /// For each key, the merge of some reads, as a browser keeps it.
     copies: Vec<Object>,
+}
+
+#[derive(Debug)]
+struct KeptNumbered {
+    key: usize,
+    grant: SessionGrant,
+    number: u32,
+    operate: Operate,
+    change: Change,
+    is_acked: bool,
 }
 
 impl Users {
     pub(crate) fn new(keys: Vec<Key>) -> Self {
         let copies = vec![Object::default(); keys.len()];
-        let (findings, sessions, old_reads, outbox) = Default::default();
-        Self { keys, findings, sessions, old_reads, outbox, copies }
+        let (findings, sessions, old_reads, outbox, numbered) = Default::default();
+        Self { keys, findings, sessions, old_reads, outbox, numbered, copies }
     }
 
     /// Does one random thing.
@@ -41,6 +54,10 @@ impl Users {
                 let (key, observed) = self.old_reads.swap_remove(cluster.dice().index(self.old_reads.len()));
                 let change = self.keys[key].removal(cluster.dice(), self.keys[key].items(&observed.object));
                 self.perform(cluster, key, change, Some(&observed));
+            }
+            7 | 8 if !self.numbered.is_empty() && cluster.draw_numbered() => {
+                let index = cluster.dice().index(self.numbered.len());
+                self.send_numbered(cluster, index);
             }
             7 if !self.outbox.is_empty() => {
                 let (key, bound, change) = &self.outbox[cluster.dice().index(self.outbox.len())];
@@ -86,9 +103,12 @@ impl Users {
     }
 
     fn perform(&mut self, cluster: &mut impl Cluster, key: usize, change: Change, observed: Option<&Observed>) {
-        if cluster.dice().percent(50) {
+        let may_be_late = observed.is_none_or(|observed| self.is_exact(key, observed));
+        if may_be_late && cluster.draw_numbered() {
+            self.number(cluster, key, change, observed);
+        } else if cluster.dice().percent(50) {
             self.operate(cluster, key, &change, observed);
-        } else if observed.is_none_or(|observed| self.is_exact(key, observed)) {
+        } else if may_be_late {
             self.bind(cluster, key, change, observed.unwrap_or(&Observed::default()));
         }
     }
@@ -105,6 +125,29 @@ impl Users {
         let outcome = cluster.operate(&key.place, change.operation.clone(), seen);
         key.note(change, outcome);
         outcome
+    }
+
+    /// Gives a write the next number at its key, or a new session if the last number has no ack. It is usually sent at once.
+    fn number(&mut self, cluster: &mut impl Cluster, key: usize, change: Change, observed: Option<&Observed>) {
+        let last = self.numbered.iter().rfind(|write| write.key == key).filter(|write| write.is_acked);
+        let next = last.map(|write| (write.grant, write.number + 1));
+        let Some((grant, number)) = next.or_else(|| Some((cluster.session()?, 1))) else { return };
+
+        let (place, operation) = (self.keys[key].place.clone(), change.operation.clone());
+        let context = observed.and_then(|observed| observed.contexts.first().cloned());
+        let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
+        let operate = Operate { place, operation, context, w, quorum };
+        self.numbered.push(KeptNumbered { key, grant, number, operate, change, is_acked: false });
+        if cluster.dice().percent(85) {
+            self.send_numbered(cluster, self.numbered.len() - 1);
+        }
+    }
+
+    fn send_numbered(&mut self, cluster: &mut impl Cluster, index: usize) {
+        let write = &mut self.numbered[index];
+        let outcome = cluster.write_numbered(write.grant, write.number, write.operate.clone());
+        write.is_acked |= outcome == Outcome::Acked;
+        self.keys[write.key].note(&write.change, outcome);
     }
 
     /// Binds an operation in a session. It is usually sent at once.

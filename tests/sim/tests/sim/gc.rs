@@ -62,14 +62,16 @@ fn the_model_keeps_its_promises_in_random_histories() {
 
 #[test]
 fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
-    let mut floors_count = 0;
+    let (mut floors_count, mut numbered_count) = (0, 0);
     for seed in tier::seeds([1, 2, 10]) {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --days --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
+        numbered_count += report.metrics.get("numbered writes").copied().unwrap_or_default();
         floors_count += report.metrics.get("reads with a floor").copied().unwrap_or_default();
     }
     tier::coverage(|| assert!(floors_count > 0, "nothing was purged"));
+    tier::coverage(|| assert!(numbered_count > 0, "no numbered write was acknowledged"));
 }
 
 #[test]
