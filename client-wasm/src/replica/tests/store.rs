@@ -89,8 +89,8 @@ fn a_store_of_another_format_is_refused() {
     };
 
     assert_eq!(load(&[3]).unwrap_err(), StoreError::Older { found: 3 });
-    assert_eq!(load(&[7]).unwrap().pending_count(), 1);
-    assert_eq!(load(&[8]).unwrap_err(), StoreError::Newer { found: 8 });
+    assert_eq!(load(&[8]).unwrap().pending_count(), 1);
+    assert_eq!(load(&[9]).unwrap_err(), StoreError::Newer { found: 9 });
     assert!(matches!(load(&[0xc1]), Err(StoreError::Damaged { .. })));
 }
 
