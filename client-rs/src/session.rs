@@ -147,11 +147,11 @@ pub enum Verdict {
 #[non_exhaustive]
 pub enum BindError {
     /// An earlier counter operation on this key has no verdict yet. Bind this one again after that verdict.
-    #[error("an earlier counter operation on this key has no verdict yet")]
+    #[error("an earlier counter operation on this key is in flight; wait for it")]
     EarlierOpen,
     /// The session has expired, has too many running totals, or has added to this counter in a patch with an unknown outcome.
     /// Use a new session.
-    #[error("the session is over; a new one is needed")]
+    #[error("the session has ended; open a new one")]
     SessionOver,
     /// The operation is invalid: it cannot be encoded, or overflows the running total.
     #[error("{reason}")]

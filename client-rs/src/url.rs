@@ -28,7 +28,9 @@ impl FromStr for ClusterUrl {
     fn from_str(text: &str) -> Result<Self, Error> {
         let wrong = |reason: &str| Error::Config { reason: format!("invalid Shoal URL `{text}`: {reason}") };
         let rest = text.strip_prefix("shoal://").ok_or_else(|| wrong("it must begin with shoal://"))?;
-        let (hosts, query) = rest.split_once('?').ok_or_else(|| wrong("?ca=sha256:... is missing"))?;
+        let (hosts, query) = rest
+            .split_once('?')
+            .ok_or_else(|| wrong("?ca=sha256:... is missing; `shoal connect-info` prints the whole URL"))?;
         let hosts = hosts.strip_suffix('/').unwrap_or(hosts);
         if hosts.contains(['/', '@', '#']) {
             return Err(wrong("only hosts are allowed between shoal:// and /?"));
@@ -41,7 +43,7 @@ impl FromStr for ClusterUrl {
                 _ => return Err(wrong("the only setting is ca=sha256:..., and it may appear only once")),
             }
         }
-        let ca = ca.ok_or_else(|| wrong("?ca=sha256:... is missing"))?;
+        let ca = ca.ok_or_else(|| wrong("?ca=sha256:... is missing; `shoal connect-info` prints the whole URL"))?;
         Ok(Self { addresses: addresses.collect::<Result<_, _>>()?, ca })
     }
 }

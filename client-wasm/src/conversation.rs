@@ -28,7 +28,7 @@ pub enum Heard {
 
 /// The received bytes do not follow the protocol. End the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a node's message")]
+#[error("invalid message from a node")]
 pub struct ConversationError;
 
 /// The state of one connection.

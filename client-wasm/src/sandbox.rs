@@ -201,7 +201,9 @@ impl Sandbox {
             | ClientRequest::Batch(_)
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
-            | ClientRequest::Access(_) => Err(RequestError::BadRequest { reason: "the sandbox lacks this".into() }),
+            | ClientRequest::Access(_) => {
+                Err(RequestError::BadRequest { reason: "not supported in the sandbox".into() })
+            }
         };
 
         self.respond(connection, id, response);

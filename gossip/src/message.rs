@@ -65,7 +65,7 @@ pub(crate) struct Told {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     /// Another format version. The sender may be a newer one, so this is counted apart.
-    #[error("format version {version}; this node reads version {VERSION}")]
+    #[error("unsupported format version {version}; this node reads version {VERSION}")]
     ForeignVersion { version: u8 },
     #[error("message ends in the middle of a field")]
     Truncated,

@@ -38,14 +38,15 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(&args.log).map_err(|error| Failure::usage(format!("--log: {error}")))?;
     begin(filter, args.log_format);
     for name in unknown_variables() {
-        tracing::warn!(name, "unknown variable");
+        tracing::warn!(name, "ignored an unknown variable; check its spelling");
     }
     let settings = args.source.settings()?;
     let is_auth_set = settings.auth.is_some();
     let mut config = settings.resolve()?;
     joining::fit(&mut config, is_auth_set).await?;
     if let Some(network) = config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
-        tracing::warn!(%network, "every client counts as a trusted proxy: it may send tokens in plain text, and choose its address");
+        tracing::warn!(%network, "every client counts as a trusted proxy: it may send tokens in plain text, and choose its \
+             address; narrow `trusted_proxies`");
     }
     allow_all_open_files();
     let mut parent_gone = args.until_stdin_closes.then(stdin_closed);
@@ -72,7 +73,12 @@ async fn serve(
     let server = Server::start(config).await?;
     let facts = server.facts();
     tracing::info!(name, address = %facts.local_address, cluster = %facts.cluster, ca = facts.ca_pin, "running");
-    tracing::info!(memory_bytes_max = storage.bytes, page_cache_bytes_max, wal_bytes_max = storage.wal_bytes, "limits");
+    tracing::info!(
+        memory_bytes_max = storage.bytes,
+        page_cache_bytes_max,
+        wal_bytes_max = storage.wal_bytes,
+        "storage limits"
+    );
     if let Some(warning) = DEBUG_WARNING {
         tracing::warn!("{warning}");
     }

@@ -229,7 +229,7 @@ impl LimitsChange {
     pub fn applied_to(self, limits: TenantLimits) -> Result<TenantLimits, RequestError> {
         let weight = self.weight.unwrap_or(limits.weight);
         if !(1..=Self::WEIGHT_MAX).contains(&weight) || [self.rate, self.watches, self.connections].contains(&Some(0)) {
-            let reason = format!("a weight is 1 to {}, and a quota at least 1", Self::WEIGHT_MAX);
+            let reason = format!("a weight must be 1 to {}, and a quota at least 1", Self::WEIGHT_MAX);
             return Err(RequestError::BadRequest { reason });
         }
 

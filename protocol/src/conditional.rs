@@ -148,13 +148,13 @@ pub enum Unmet {
     #[error("the key is absent")]
     Absent,
     /// The result would be below the lower bound, or below the range of `i64`.
-    #[error("the number is {number}, which is too little for this subtraction")]
+    #[error("the number is {number}; this subtraction would take it below the minimum")]
     TooLittle {
         /// The key's number.
         number: i64,
     },
     /// The result would be above the upper bound, or above the range of `i64`.
-    #[error("the number is {number}, which is too much for this addition")]
+    #[error("the number is {number}; this addition would take it above the maximum")]
     TooMuch {
         /// The key's number.
         number: i64,
@@ -171,7 +171,7 @@ pub enum Unmet {
         lease_ms: u32,
     },
     /// The lease has ended. Its holder must stop working.
-    #[error("the lease with this fencing token has ended")]
+    #[error("the lease with this fencing token has ended; acquire the lock again")]
     NotHeld,
     /// The key was written with a greater fencing token. The writer has lost its lock.
     #[error("the key was written with the greater fencing token {fence}")]

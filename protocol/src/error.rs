@@ -67,7 +67,7 @@ pub enum RequestError {
         max: u64,
     },
     /// The context belongs to another address. Nothing changed. Read this key first.
-    #[error("the context belongs to another key")]
+    #[error("the context belongs to another key; read this key first")]
     ContextMismatch,
     /// The context is damaged, or from another cluster. Nothing changed.
     #[error("invalid context: {reason}")]
@@ -76,24 +76,24 @@ pub enum RequestError {
         reason: String,
     },
     /// The delta is based on events that neither its contexts nor the session prove. Nothing changed.
-    #[error("the operation covers events that its contexts do not prove")]
+    #[error("the write would remove values that the client has not read; read the key, and send its context")]
     ForgedContext,
     /// All replicas responded, and events in the context are missing: data was lost. `object` is the best
     /// remaining state.
-    #[error("the replicas have lost events that are in the context")]
+    #[error("the replicas have lost writes that the client has read; read without a context")]
     ContextLost {
         /// Canonical bytes of the best remaining state.
         object: Bytes,
     },
     /// The replicas that responded in time do not have all events of the context yet. `object` is the newest
     /// known state. Read again later.
-    #[error("the replicas are not up to date with the given context")]
+    #[error("the replicas are not up to date with the given context; try again")]
     Stale {
         /// Canonical bytes of the newest known state.
         object: Bytes,
     },
     /// The operation's time is too far in the future. Nothing changed. Correct the clock.
-    #[error("the client's clock is {ahead_ms} ms ahead")]
+    #[error("the client's clock is {ahead_ms} ms ahead; correct it")]
     ClockSkew {
         /// Difference in ms.
         ahead_ms: u64,
@@ -179,7 +179,7 @@ pub enum RequestError {
     DiskFull,
     /// Too few replicas responded for this sloppy write, and the nodes that could keep it for them have
     /// reached their limit of hints. Nothing changed. Try again later.
-    #[error("too few replicas can be reached, and the fallback nodes have no capacity for more hints")]
+    #[error("too few replicas can be reached, and hint storage is full; try again later")]
     HintsFull,
     /// The layout cannot be changed in this way, or not now. Nothing changed.
     #[error("the layout was not changed: {reason}")]
@@ -188,7 +188,7 @@ pub enum RequestError {
         reason: String,
     },
     /// The node is older than the client and does not know this request. Nothing changed. Upgrade the node.
-    #[error("the node does not support this request; it needs a newer version")]
+    #[error("the node does not support this request; upgrade it")]
     Unsupported,
     /// Client and node have no common protocol version, or belong to different clusters. The connection ends.
     #[error("incompatible: {reason}")]
@@ -205,19 +205,19 @@ pub enum RequestError {
     },
     /// The key has no capacity for another session, or for another gap of this one. Nothing changed. Send the operation
     /// again without a session. Only a `Write` with `can_fall_back` gets this response.
-    #[error("the key is crowded; write without a session")]
+    #[error("too many sessions have written this key; retry without a session (that retry is not deduplicated)")]
     Crowded,
     /// The key cannot tell whether the write with this idempotency key was made: the stamp is too old or too far ahead.
     /// This attempt changed nothing. If there was no other attempt, send the write again with the given idempotency
     /// key.
-    #[error("the idempotency key is refused, because its stamp is too old or too far ahead")]
+    #[error("the idempotency key's timestamp is too old or too far ahead; check the clock")]
     IdempotencyKeyRefused {
         /// An idempotency key in a new sequence slot. In the old slot, an earlier write may have had this stamp.
         idempotency_key: IdempotencyKey,
     },
     /// The key of an `lww` keyspace has a value with a later date, so no read would show this one. Nothing changed. Write
     /// again with a later date, without a session, or after a read.
-    #[error("the key has a value with a later date; read the key, and write again")]
+    #[error("the key has a value with a newer timestamp; read the key, and write again")]
     Superseded {
         /// The date of that value.
         hlc: Hlc,
@@ -254,7 +254,9 @@ pub enum RequestError {
     Group(crate::group::GroupRefusal),
     /// The replicas that were read lack the session's previous write to this key. This attempt changed nothing.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-    #[error("number {number} of this session comes after {last}, the last one known at this key; try again later")]
+    #[error(
+        "write {number} of this session is out of order: the last one known at this key is {last}; try again later"
+    )]
     NumberTooEarly {
         /// The number of the write.
         number: u32,
@@ -263,7 +265,7 @@ pub enum RequestError {
     },
     /// The session has used this number for another operation on this key. Nothing changed.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-    #[error("number {number} of this session was another write to this key; use the next number")]
+    #[error("number {number} of this session was already used for another write to this key; use the next number")]
     NumberReused {
         /// The number of the write.
         number: u32,

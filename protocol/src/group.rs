@@ -134,13 +134,13 @@ pub enum GroupRefusal {
     #[error("the group does not exist, or was deleted")]
     UnknownGroup,
     /// Ask an admin for a new invitation.
-    #[error("the invitation is unknown, used, withdrawn or expired")]
+    #[error("the invitation is unknown, used, withdrawn or expired; ask for a new one")]
     InvitationInvalid,
     /// The invitation stays valid.
     #[error("the invitation is for a verified e-mail address that the caller does not have")]
     EmailRequired,
     /// Make another member an admin first, or delete the group.
-    #[error("a group must keep one admin")]
+    #[error("a group must keep one admin; make another member an admin first")]
     LastAdmin,
     /// Only an invitation adds a member.
     #[error("the user is not a member of the group")]
@@ -239,9 +239,9 @@ impl GroupChange {
     pub fn check(&self) -> Result<(), RequestError> {
         let Self::Invite { email, expires_in_s, .. } = self else { return Ok(()) };
         let reason = if !(1..=INVITATION_S_MAX).contains(expires_in_s) {
-            "an invitation lasts from 1 second to 7 days".into()
+            "an invitation must last from 1 second to 7 days".into()
         } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX || !email.contains('@')) {
-            format!("an e-mail address has an `@`, and at most {EMAIL_BYTES_MAX} bytes")
+            format!("an e-mail address must have an `@`, and at most {EMAIL_BYTES_MAX} bytes")
         } else {
             return Ok(());
         };

@@ -113,7 +113,7 @@ def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]
     """Waits for a lock, and returns the function that releases it."""
     release: Callable[[], None] | None = yield Lock(name, deadline - time.monotonic(), count)
     if release is None:
-        raise ShoalError("timeout", "earlier calls of this client have used up the time")
+        raise ShoalError("timeout", "timed out waiting for earlier calls; raise `timeout`, or make fewer calls at once")
     return release
 
 

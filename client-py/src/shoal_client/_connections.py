@@ -64,7 +64,7 @@ def pool_options(cluster: Cluster, ca: str | os.PathLike[str] | None, transport:
     with _configuring("URL"):
         urls = [httpx.URL(url) for url in cluster.urls]
         if any((url.port or 0) > 65_535 for url in urls):
-            raise ValueError("the greatest port is 65535")
+            raise ValueError("the port must be at most 65535")
     with _configuring("ca"):
         # Loading the system's certificates is slow. The other context trusts none.
         uses_tls = ca or any(url.scheme == "https" for url in urls)

@@ -107,7 +107,7 @@ class Lease:
                 yield Start(self._renew(since, attempts))
                 yield Sleep(max(0, min(self._seconds * HEDGE_PART, self._seconds_until(HELD_PART))))
         if not self._is_left or self._seconds_until(HELD_PART) <= 0:
-            self._lose(self._obstacle or "this process has not run in time")
+            self._lose(self._obstacle or "this process was paused or too busy to renew it in time")
 
     def _renew(self, since: float, attempts: Iterator[tuple[int, int]]) -> Call[None]:
         """Tries nodes until the lease that began at `since` is renewed. Concurrent renewals share the numbers and nodes of `attempts`."""

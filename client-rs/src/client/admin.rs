@@ -280,7 +280,7 @@ impl Client {
     pub async fn set_limits(&self, name: &str, change: LimitsChange) -> Result<TenantLimits, Error> {
         let all =
             self.request_limits(AccessRequest::SetLimits { name: name.into(), change }, Repeat::CountsOnce).await?;
-        all.get(name).copied().ok_or_else(|| Error::unknown(None, &"the credential was revoked meanwhile"))
+        all.get(name).copied().ok_or_else(|| Error::unknown(None, &"the credential was revoked concurrently"))
     }
 
     async fn request_limits(

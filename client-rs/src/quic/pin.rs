@@ -78,4 +78,5 @@ impl ServerCertVerifier for PinnedCa {
 /// Name in every node's certificate, and in no client's.
 pub(super) const NODE_SERVER_NAME: &str = "node.shoal.internal";
 /// The verifier's error for a node of another cluster.
-pub(super) const UNTRUSTED: &str = "the pinned CA is not in the node's certificate chain";
+pub(super) const UNTRUSTED: &str =
+    "the pinned CA is not in the node's certificate chain; get the current URL with `shoal connect-info`";

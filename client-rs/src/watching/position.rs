@@ -57,7 +57,7 @@ impl FromStr for WatchPosition {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let position = bytes_of(text.trim()).and_then(|bytes| codec::decode(&bytes).ok());
-        position.ok_or_else(|| Error::Config { reason: "the position is damaged".into() })
+        position.ok_or_else(|| Error::Config { reason: "the position is damaged; start the watch without it".into() })
     }
 }
 

@@ -109,7 +109,9 @@ impl<S: WatchSender> Watcher<S> {
         let (mut position, mut must_restart) = (WatchPosition::new(name, place, from != WatchFrom::Now), false);
         if let WatchFrom::Position(stored) = from {
             if !stored.has_address_of(&position) {
-                return Err(Error::Config { reason: "the position belongs to another watch".into() });
+                return Err(Error::Config {
+                    reason: "the position belongs to another watch; start this one without it".into(),
+                });
             }
             must_restart = stored.place.keyspace != keyspace || stored.stages.iter().any(lacks_cursor);
             position = stored;

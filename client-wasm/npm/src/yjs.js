@@ -145,7 +145,7 @@ export class ShoalProvider {
       Y.applyUpdate(this.doc, bytes, this);
       update.bytes = bytes;
     } catch (cause) {
-      this.#options.onError(new Error(`${this.#prefix}${id} is no Yjs update`, { cause }));
+      this.#options.onError(new Error(`${this.#prefix}${id} is not a Yjs update`, { cause }));
     }
   }
 

@@ -245,6 +245,6 @@ test('attack 4: known keys work after a restart during an outage', async () => {
   fakes.outage.keys = (response) => response.writeHead(500).end();
   await cluster.run(['dev', 'stop', 'n1']);
   await cluster.run(['dev', 'start', 'n1']);
-  await warned('outage', 'uses the last ones');
+  await warned('outage', 'uses the cached keys');
   assert.equal(await userOf(forge('outage')), user);
 });

@@ -180,7 +180,7 @@ test('malformed rows are skipped and kept', async (t) => {
   await compacted(ada);
   assert.equal(ada.text.toString(), 'good');
   assert.deepEqual((await ada.keys()).filter((key) => key in rows), Object.keys(rows));
-  assert.match(ada.errors[0].message, /a\/u1 is no Yjs update/);
+  assert.match(ada.errors[0].message, /a\/u1 is not a Yjs update/);
 });
 
 test('earlier content is stored once, and viewers write nothing', async (t) => {

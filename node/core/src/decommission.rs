@@ -92,7 +92,7 @@ impl Decommission {
         match input {
             Input::Drain => {
                 if !std::mem::replace(&mut self.is_draining, true) {
-                    tracing::info!("draining: refusing clients, passing hints on");
+                    tracing::info!("draining: refusing clients and handing off hints");
                 }
                 self.announce(view, out);
             }
@@ -156,4 +156,4 @@ fn has_left_all_layouts(rings: &Rings, node: NodeId) -> bool {
 }
 
 /// The reason that a draining node gives to clients.
-pub(crate) const DRAINING: &str = "the node drains before it is stopped";
+pub(crate) const DRAINING: &str = "the node is draining; use another node";

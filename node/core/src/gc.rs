@@ -150,7 +150,8 @@ impl TombstoneGc {
         let horizon = view.stability().horizon.day;
         if !self.record.follow(view) && !self.is_outdated() && !Rule::OutdatedIsSetAside.is_broken() {
             tracing::warn!(
-                "this data directory has missed tombstone GC; its files will be set aside (docs/runbooks/away-node.md)"
+                "this data directory has missed tombstone GC; its files will be set aside, and the node \
+                 resyncs from other replicas (docs/runbooks/away-node.md)"
             );
             self.outdated = Some(Outdated::default());
         }
@@ -227,7 +228,7 @@ impl TombstoneGc {
             durable.attest(view.me, news);
         }
         if let Some(horizon) = round.and_then(|round| round.horizon(view)) {
-            tracing::info!(day = horizon.day.0, "all members have settled a day: the horizon of tombstone GC moves");
+            tracing::info!(day = horizon.day.0, "tombstone GC advanced its horizon");
             news.horizon = horizon;
         }
     }

@@ -64,7 +64,7 @@ use shoal_storage::{
     Visible, slowdown,
 };
 
-use self::backpressure::amplification::WriteAmplification;
+use self::backpressure::amplification::DeltaAmplification;
 use self::backpressure::space::LastSpace;
 use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
@@ -168,7 +168,7 @@ pub struct Replica<T> {
     refills: Refills,
     minter: Minter,
     authors: Authors,
-    amplification: WriteAmplification,
+    amplification: DeltaAmplification,
     pub(crate) quantum: Quantum,
     repaired: Repaired,
     pub(crate) quotas: Quotas,
@@ -209,7 +209,7 @@ impl<T: Clone> Replica<T> {
             refills: Refills::open(refills)?,
             minter: Minter::new(process),
             authors: Authors::new(process),
-            amplification: WriteAmplification::default(),
+            amplification: DeltaAmplification::default(),
             quantum: Quantum::new(),
             repaired: Repaired::default(),
             quotas: Quotas::default(),

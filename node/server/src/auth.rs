@@ -58,7 +58,7 @@ impl FromStr for Auth {
         match text {
             "on" => Ok(Self::On),
             "off" => Ok(Self::Off),
-            _ => Err(format!("`{text}` is neither on nor off")),
+            _ => Err(format!("invalid value `{text}`: expected `on` or `off`")),
         }
     }
 }

@@ -193,7 +193,7 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
                 });
             }
             Err(error) => {
-                debug!(%error, "no connection accepted");
+                debug!(%error, "cannot accept a connection");
                 sleep(ACCEPT_AGAIN_AFTER).await;
             }
         }
@@ -257,7 +257,7 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
                     let served = sender.shares.charge(|| permit.payer(), served);
                     match select(pin!(served), pin!(permit.lost())).await {
                         Either::Left((end, _)) => debug!(%end, "WebSocket ended"),
-                        Either::Right(_) => debug!("WebSocket ended: its place was needed"),
+                        Either::Right(_) => debug!("WebSocket closed to admit another connection"),
                     }
                 });
             }

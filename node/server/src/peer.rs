@@ -182,10 +182,10 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
 
     loop {
         let addresses = resolve(&seed).await;
-        let mut failure = addresses.is_empty().then(|| "its name has no address".to_owned());
+        let mut failure = addresses.is_empty().then(|| "its name does not resolve to an address".to_owned());
         for address in addresses {
             let end = dialer.dial(&dialer.endpoint, address, DialPurpose::Find { seed: seed.clone() }).await;
-            debug!(seed, %address, %end, "looked for a node");
+            debug!(seed, %address, %end, "seed lookup ended");
             if matches!(end, LinkEnd::Closed) {
                 told = None;
             } else {
@@ -213,7 +213,7 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
     for name in known.addresses() {
         for address in resolve(&name).await {
             let (was_up, end) = dialer.gossip(address, node).await;
-            debug!(%node, %address, %end, "gossip ended");
+            debug!(%node, %address, %end, "gossip connection ended");
             if was_up {
                 return;
             }
@@ -247,7 +247,7 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
     match lookup_host(name).await {
         Ok(addresses) => addresses.take(ADDRESSES_COUNT_MAX).collect(),
         Err(error) => {
-            debug!(name, %error, "name not resolved");
+            debug!(name, %error, "cannot resolve a name");
             Vec::new()
         }
     }

@@ -57,7 +57,7 @@ pub enum Role {
 #[non_exhaustive]
 pub enum TlsError {
     /// Creating a certificate failed, which only a bug in this program or its libraries can cause.
-    #[error("cannot make certificates: {reason}")]
+    #[error("cannot create certificates: {reason}")]
     Make { reason: String },
     /// A file cannot be read, or other nodes would not accept its certificate as this node's.
     #[error("{}: {reason}", path.display())]
@@ -250,7 +250,7 @@ impl PeerIdentity {
     pub(crate) fn check_node(&self, node: NodeId) -> Result<(), RequestError> {
         let refuse = |reason: String| RequestError::Incompatible { reason };
         if self.0.is_none() {
-            return Err(refuse("nodes must show a certificate".to_owned()));
+            return Err(refuse("a node must present a certificate".to_owned()));
         }
         let is_its = self.has_name(own_name(Role::Node(node)));
         if is_its { Ok(()) } else { Err(refuse(format!("the certificate is not that of node {node}"))) }
@@ -276,11 +276,11 @@ pub(crate) fn untrusted(error: &ConnectionError) -> Option<&'static str> {
     if let ConnectionError::TransportError(error) = error
         && is_about_certificate(error.code)
     {
-        Some("its certificate is not of this cluster")
+        Some("its certificate is not of this cluster; give all nodes the same cluster name and secret, or the same CA")
     } else if let ConnectionError::ConnectionClosed(close) = error
         && is_about_certificate(close.error_code)
     {
-        Some("it says that this node's certificate is not of its cluster")
+        Some("it rejects this node's certificate; give all nodes the same cluster name and secret, or the same CA")
     } else {
         None
     }

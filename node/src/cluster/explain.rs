@@ -40,7 +40,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         Err(error) if error.code() == "forbidden" => Vec::new(),
         views => views?,
     };
-    let damaged = |error: DecodeError| Error::Protocol { reason: format!("a replica's object: {error}") };
+    let damaged = |error: DecodeError| Error::Protocol { reason: format!("cannot decode a replica's object: {error}") };
     let known = ExplainedKey::of(&explanation, &repair, wall_time()).map_err(damaged)?;
     if out.is_json() { out.document(&known.document(&args.address)) } else { print(&known, &args.address, out) }
 }

@@ -156,7 +156,7 @@ async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Resul
     let losses = unaccepted_losses(client.status().await?);
     losses.iter().for_each(note);
     let risk = "consistent keys that are unavailable can go back to older values, and held locks be granted again";
-    if !losses.is_empty() && !yes && !confirms(format_args!("Accept this loss for good? Then {risk}."))? {
+    if !losses.is_empty() && !yes && !confirms(format_args!("Accept this loss permanently? Then {risk}."))? {
         return Err(Failure::usage("nothing was accepted").hint(format_args!("--yes accepts the loss; then {risk}")));
     }
     client.change_layout(LayoutChange::AcceptDataLoss).await?;

@@ -226,7 +226,7 @@ async fn list(client: &Client, out: &mut Output) -> Result<(), Failure> {
 
 fn id(text: &str) -> Result<CredentialId, String> {
     let id = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
-    id.map(CredentialId).ok_or_else(|| "an id has 16 hex digits".to_owned())
+    id.map(CredentialId).ok_or_else(|| "invalid id: expected 16 hex digits".to_owned())
 }
 
 fn quota(text: &str) -> Result<u32, &'static str> {

@@ -44,7 +44,10 @@ pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts
             return Ok(layouts);
         }
         if status.metrics.iter().any(|(name, count)| name == "lost_votes_partitions" && *count > 0) {
-            let failure = Failure::new(NOT_SERVING, "the change was made, but cannot complete while votes are lost");
+            let failure = Failure::new(
+                NOT_SERVING,
+                "the change was made, but cannot complete while replicas of consistent keys have lost their votes",
+            );
             return Err(failure.hint("`shoal status` says what to do"));
         }
 
@@ -92,7 +95,7 @@ async fn look(client: &Client) -> Result<(Layouts, Vec<MemberView>, Vec<RepairVi
             Err(failure) if began.elapsed() < OUTAGE_MAX && failure.code() != "unauthenticated" => {
                 tokio::time::sleep(PAUSE_MAX).await;
             }
-            seen => return seen.map_err(|failure| failure.hint("the data goes on moving: see `shoal cluster status`")),
+            seen => return seen.map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`")),
         }
     }
 }

@@ -84,7 +84,7 @@ pub(crate) struct ConfirmedGroup {
 
 impl ConfirmedGroup {
     fn confirm(&self, action: &str) -> Result<GroupId, Failure> {
-        if self.yes || confirms(format_args!("{action} group {} for good?", self.group))? {
+        if self.yes || confirms(format_args!("{action} group {} permanently?", self.group))? {
             return Ok(self.group);
         }
         Err(Failure::usage("nothing was deleted").hint("--yes deletes without confirmation"))
@@ -161,7 +161,7 @@ fn show(id: GroupId, group: &Group, out: &mut Output) -> Result<(), Failure> {
 async fn purge(client: &Client, chosen: &ConfirmedGroup, out: &mut Output) -> Result<(), Failure> {
     let (group, policy) = (client.show_group(chosen.group).await?, client.policy().await?);
     if !group.is_deleted {
-        return Err(Failure::usage("the group is not deleted").hint("`shoal group delete` comes first"));
+        return Err(Failure::usage("the group is not deleted").hint("run `shoal group delete` first"));
     }
     if !policy.has_kind(&group.kind) {
         return Err(Failure::usage(format!("the policy no longer says where the data of a `{}` is", group.kind)));

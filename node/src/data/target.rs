@@ -176,7 +176,8 @@ pub(crate) fn print_written(address: &Address, written: &Written, out: &mut Outp
     }
     if written.at_least_once {
         note(
-            "note: at_least_once: the key is crowded or the write had no session, so an earlier attempt may have counted, too",
+            "note: at_least_once: the write had no session, or too many sessions have written this key; a \
+             retry may have been applied twice",
         );
     }
     if written.fallbacks > 0 {

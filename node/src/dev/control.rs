@@ -137,7 +137,8 @@ async fn respond(
     body: Bytes,
 ) -> Response {
     if !is_local(&access, &headers) {
-        return (StatusCode::FORBIDDEN, "only programs and pages of this machine may give orders\n").into_response();
+        return (StatusCode::FORBIDDEN, "only programs and pages on this machine may control the cluster\n")
+            .into_response();
     }
     let mut allowed = HeaderMap::new();
     if let Some(origin) = headers.get(ORIGIN) {

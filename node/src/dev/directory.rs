@@ -43,7 +43,10 @@ impl DevDirectory {
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::new(DATA_DIR, format!("another `shoal dev` runs on {}", path.display())));
+                return Err(Failure::new(
+                    DATA_DIR,
+                    format!("another `shoal dev` runs on {}; stop it, or choose another --data-dir", path.display()),
+                ));
             }
             Err(TryLockError::Error(error)) => return Err(Failure::file(&lock_path, &error)),
         }

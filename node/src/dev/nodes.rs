@@ -159,8 +159,9 @@ impl DevNodes {
 
     fn child(&self, number: u16) -> Result<Child, Failure> {
         let port = self.port_base.checked_add(number - 1);
-        let port = port
-            .ok_or_else(|| Failure::usage(format!("there are fewer than {number} ports from {} on", self.port_base)))?;
+        let port = port.ok_or_else(|| {
+            Failure::usage(format!("there are fewer than {number} ports from {} on; lower --port-base", self.port_base))
+        })?;
         Child::new(&self.directory, number, SocketAddr::from((Ipv4Addr::LOCALHOST, port)), &self.common)
     }
 

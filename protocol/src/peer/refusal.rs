@@ -21,7 +21,7 @@ pub enum Refusal {
     #[error("{0}")]
     Request(RequestError),
     /// The replica lacks events that the delta's counters are based on. Another replica may have them.
-    #[error("the replica lacks events that the operation is based on")]
+    #[error("the replica lacks writes that the operation is based on")]
     Behind,
     /// The replica's storage has failed.
     #[error("storage unavailable")]

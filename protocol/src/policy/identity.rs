@@ -28,7 +28,7 @@ pub struct User {
 
 /// The text is not the id of a user or a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an id has 32 hexadecimal digits in lower case")]
+#[error("an id must have 32 hexadecimal digits in lower case")]
 pub struct InvalidId;
 
 macro_rules! hex_id {

@@ -174,7 +174,7 @@ fn check_public(setting: &str, templates: &[Template]) -> Result<(), PolicyError
 
 fn check_name(setting: &str, name: &str) -> Result<(), PolicyError> {
     let is_valid = (1..=32).contains(&name.len()) && KeyspaceName::new(name).is_ok();
-    if is_valid { Ok(()) } else { Err(PolicyError::new(setting, "a name has 1 to 32 of a-z 0-9 _ -")) }
+    if is_valid { Ok(()) } else { Err(PolicyError::new(setting, "a name must have 1 to 32 of a-z 0-9 _ -")) }
 }
 
 fn check_count(setting: &str, count: usize, max: usize, unit: &str) -> Result<(), PolicyError> {

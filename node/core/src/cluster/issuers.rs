@@ -160,7 +160,11 @@ impl IssuerKeys {
             }
             Err(reason) => {
                 if issuer.failure.is_none() {
-                    tracing::warn!(issuer = url, reason, "cannot fetch the keys of an issuer");
+                    tracing::warn!(
+                        issuer = url,
+                        reason,
+                        "cannot fetch the keys of an issuer; check its `url` in the policy, and the network"
+                    );
                 }
                 (issuer.failure, issuer.due) = (Some(reason), issuer.earliest());
                 self.failures_count += 1;
@@ -218,9 +222,9 @@ impl IssuerKeys {
             let consequence = match issuer.trusted(now).filter(|set| set.is_usable()) {
                 Some(set) => {
                     let left = TRUSTED_FOR.saturating_sub(age(set.date, now));
-                    format!("it uses the last ones for another {} min", left.as_secs() / 60)
+                    format!("it uses the cached keys for another {} min", left.as_secs() / 60)
                 }
-                None => "it serves no user of that issuer".to_owned(),
+                None => "it refuses all users of that issuer".to_owned(),
             };
             if let Some(reason) = &issuer.failure {
                 return Some(format!("{node} cannot fetch the keys of {url} ({reason}): {consequence}"));
@@ -339,7 +343,9 @@ mod tests {
 
         let mut issuers = started(&issuers.stored());
         assert!(fetch(&mut issuers, 60, None));
-        assert!(issuers.warnings("n1", at(60).wall)[0].ends_with("(down): it uses the last ones for another 1439 min"));
+        assert!(
+            issuers.warnings("n1", at(60).wall)[0].ends_with("(down): it uses the cached keys for another 1439 min")
+        );
         assert_eq!(
             (issuers.of(URL, at(86_399).wall), verdict(&issuers, 1, at(86_399).wall)),
             (&[key(1)][..], Some("ok"))

@@ -115,9 +115,9 @@ impl ClusterMetadata {
     /// These bytes are damaged, or of a newer version.
     pub fn open(config: MetadataConfig, stored: Option<&[u8]>, note: Option<&[u8]>) -> Result<Self, StateError> {
         let state = stored.map_or(Ok(MetadataState::default()), MetadataState::decode)?;
-        let noted_spreading: Vec<KeyspaceId> = note
-            .map_or(Ok(Vec::new()), codec::decode)
-            .map_err(|error| StateError::Malformed { reason: format!("list of new keyspaces: {error}") })?;
+        let noted_spreading: Vec<KeyspaceId> = note.map_or(Ok(Vec::new()), codec::decode).map_err(|error| {
+            StateError::Malformed { reason: format!("cannot read the list of new keyspaces: {error}") }
+        })?;
         let node = config.node;
         let incarnation = config.incarnation;
         let mut changes = Changes::new(node, incarnation);

@@ -44,7 +44,7 @@ pub(super) struct Settlement {
 
 /// The record of tombstone GC is damaged, or a newer version wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("tombstone GC record: {reason}")]
+#[error("cannot read the tombstone GC record: {reason}")]
 pub struct RecordError {
     reason: String,
 }
@@ -53,7 +53,9 @@ impl Record {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         match bytes.split_first() {
             Some((&VERSION, body)) => codec::decode(body).map_err(|error| RecordError { reason: error.to_string() }),
-            Some((version, _)) => Err(RecordError { reason: format!("version {version}; this build knows {VERSION}") }),
+            Some((version, _)) => {
+                Err(RecordError { reason: format!("unsupported version {version}; this build reads {VERSION}") })
+            }
             None => Err(RecordError { reason: "empty".into() }),
         }
     }
@@ -93,7 +95,10 @@ impl Record {
         let is_older = |noted: &[Lsn]| flushed.iter().zip(noted).any(|(found, noted)| found < noted);
         self.settled.take_if(|settled| is_older(&settled.flushed));
         if is_older(&self.flushed) {
-            tracing::warn!("the rows of a store are older than the rest of this data directory");
+            tracing::warn!(
+                "the rows of a store are older than the rest of this data directory; restore a \
+                 data directory only as a whole"
+            );
             *self = Self { followed: Some(Day::NONE), ..Self::default() };
         }
     }

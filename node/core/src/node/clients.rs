@@ -43,7 +43,8 @@ impl Node {
         if low > high {
             return Err(RequestError::Incompatible {
                 reason: format!(
-                    "this node speaks protocol versions {PROTOCOL_VERSIONS:?}, the client {:?}",
+                    "this node supports protocol versions {PROTOCOL_VERSIONS:?}, the client \
+                     {:?}; upgrade the older one",
                     hello.versions
                 ),
             });

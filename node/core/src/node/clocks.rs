@@ -241,9 +241,12 @@ impl Clocks {
         }
 
         if dispute_ms.is_some() && self.dispute_ms.is_none() {
-            tracing::warn!(spread_ms, "the clocks of the connected nodes differ, and no majority agrees");
+            tracing::warn!(
+                spread_ms,
+                "the clocks of the connected nodes differ, and no majority agrees; check NTP on all nodes"
+            );
         } else if (ahead_ms != 0) != (self.ahead_ms != 0) {
-            let verdict = if ahead_ms == 0 { "agree" } else { "differ" };
+            let verdict = if ahead_ms == 0 { "agree" } else { "differ; check NTP on this node" };
             tracing::warn!(ahead_ms, "this node's clock and those of most others {verdict}");
         }
         (self.ahead_ms, self.dispute_ms) = (ahead_ms, dispute_ms);

@@ -86,7 +86,7 @@ impl ClusterState {
         }
         let Some(rings) = Rings::new(layouts, self.rings.as_ref()) else { return false };
         let target = rings.target().layout().id();
-        tracing::info!(layout = %target, older = rings.older().len(), "serving under these layouts");
+        tracing::info!(layout = %target, older = rings.older().len(), "active layouts changed");
         self.rings = Some(rings);
         true
     }

@@ -33,7 +33,7 @@ impl Node {
             let id = self.routing.calls.fresh(Owner::Drain);
             out.push(self.call(node, id, DRAIN_TIMEOUT, PeerRequest::Node(NodeRequest::Drain)));
         } else {
-            let reason = format!("node {node} cannot be reached from here");
+            let reason = format!("node {node} cannot be reached from here; see `shoal members`");
             return clients::respond(tag, Err(RequestError::NotServing { reason }), out);
         }
         clients::respond(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out);

@@ -124,7 +124,8 @@ impl Node {
         let store = self.place(cell);
         tracing::error!(
             %store, damaged_records,
-            "a write-ahead log is damaged: this node lost acknowledged writes and is catching up"
+            "a write-ahead log is damaged: this node lost acknowledged writes and is catching up \
+             (docs/runbooks/damaged-disk.md)"
         );
         self.begin_incarnations([cell], out);
     }

@@ -63,7 +63,7 @@ impl Node {
                 Output::Changed(node) => self.member_changed(now, node, out),
                 Output::Up(node) | Output::Suspect(node) | Output::Down(node) | Output::Left(node) => {
                     let liveness = self.cluster.peers.gossip.liveness(node);
-                    tracing::info!(%node, ?liveness, "gossip");
+                    tracing::info!(%node, ?liveness, "member state changed");
                     self.update_reachability(now, node, out);
                 }
                 Output::Forgotten(node) => {
@@ -73,7 +73,7 @@ impl Node {
                 Output::Cloned { boot_nonce } => {
                     tracing::error!(
                         boot_nonce,
-                        "another process runs under this node's id: is its data directory a copy?"
+                        "another process runs under this node's id; stop one, and give each its own data directory"
                     );
                     self.notify_directory(now, directory_check::Input::DuplicateSeen, out);
                 }

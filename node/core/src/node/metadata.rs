@@ -121,7 +121,7 @@ impl Node {
                     }
                 }
                 MetadataEffect::Distrust { node, error } => {
-                    tracing::error!(%node, %error, "another node sent invalid cluster metadata");
+                    tracing::error!(%node, %error, "ignored invalid cluster metadata from another node; check its version");
                 }
             }
         }

@@ -66,23 +66,34 @@ impl Node {
     pub fn check_peer(&self, hello: &PeerHello) -> Result<(), RequestError> {
         let incompatible = |reason: String| Err(RequestError::Incompatible { reason });
         if hello.cluster != self.config.cluster {
-            return incompatible(format!("this is cluster {}, not {}", self.config.cluster, hello.cluster));
+            return incompatible(format!(
+                "this is cluster {}, not {}; check the settings `cluster` and `seeds`",
+                self.config.cluster, hello.cluster
+            ));
         }
         if hello.versions.0 > PROTOCOL_VERSIONS.1 || hello.versions.1 < PROTOCOL_VERSIONS.0 {
-            return incompatible(format!("protocol versions {PROTOCOL_VERSIONS:?} against {:?}", hello.versions));
+            return incompatible(format!(
+                "this node supports protocol versions {PROTOCOL_VERSIONS:?}, the peer {:?}; upgrade the older one",
+                hello.versions
+            ));
         }
 
         if hello.member.node == self.config.node && hello.member.boot_nonce != self.config.boot_nonce {
             return Err(if self.directory_check.is_proven() {
                 RequestError::DuplicateNode { name: hello.member.name.clone() }
             } else {
-                RequestError::NotServing { reason: "another process of this node is starting, too".into() }
+                RequestError::NotServing {
+                    reason: "another process of this node is starting, too; stop one of the two".into(),
+                }
             });
         }
 
         let founded = self.cluster.metadata.state().formed().map(Layout::id);
         if founded.is_some() && hello.founded.is_some() && founded != hello.founded {
-            return incompatible("this is another cluster, which was formed with the same name and secret".into());
+            return incompatible(
+                "this is another cluster, which was formed with the same name and secret; check the setting `seeds`"
+                    .into(),
+            );
         }
         Ok(())
     }

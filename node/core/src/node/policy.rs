@@ -50,7 +50,8 @@ impl Node {
         if let Some(json) = state.policy().filter(|json| *json != self.cluster.policy.to_json()) {
             // An unknown setting may restrict rights, so it cannot be skipped.
             self.cluster.policy = Arc::new(Policy::from_json(json).unwrap_or_else(|error| {
-                tracing::error!(%error, "this version cannot read the policy; refusing its users and anonymous callers");
+                tracing::error!(%error, "this version cannot read the policy; refusing its users and anonymous callers \
+                     until this node is upgraded");
                 Policy::default()
             }));
         }

@@ -97,7 +97,7 @@ impl Node {
         let bytes = set.bytes_per_s.unwrap_or(own.bytes_per_s as u64);
         let rate = Moved { bytes, objects: set.objects_per_s.unwrap_or(own.objects_per_s as u64) };
         if rate != self.repairs.anti_entropy.rate() {
-            tracing::info!(bytes_per_s = rate.bytes, objects_per_s = rate.objects, "repair has a new rate limit");
+            tracing::info!(bytes_per_s = rate.bytes, objects_per_s = rate.objects, "repair rate limit changed");
             self.repair(now, RepairInput::Rate(rate), out);
         }
     }
@@ -212,12 +212,16 @@ impl Node {
             RepairEvent::Purged { partitions } => self.purged(cx, cell, &partitions),
             RepairEvent::Verified { partition, report } => {
                 if let Some(damage) = &report.first_damage {
-                    tracing::error!(?partition, damage, "the scrub found damage");
+                    tracing::error!(?partition, damage, "the scrub found damage (docs/runbooks/damaged-disk.md)");
                 }
                 self.notify_repair(cx, RepairInput::Verified { partition, report });
             }
             RepairEvent::Quarantined { partition, quarantine } => {
-                tracing::error!(?partition, ?quarantine, "rows may be missing: restoring their ranges");
+                tracing::error!(
+                    ?partition,
+                    ?quarantine,
+                    "rows may be missing; repairing their ranges from other replicas (docs/runbooks/damaged-disk.md)"
+                );
                 self.notify_repair(cx, RepairInput::Quarantined { partition, quarantine });
             }
             RepairEvent::Usage(task) => self.on_usage_step(cx.now.instant, cell, *task, cx.out),
@@ -275,7 +279,7 @@ impl Node {
             }
             RepairEffect::Refill(partitions) => self.refill(cx, &partitions),
             RepairEffect::Pulled { partition, from } => {
-                tracing::debug!(?partition, %from, "a partition was pulled");
+                tracing::debug!(?partition, %from, "pulled a partition");
                 self.notify_rebalancing(cx, rebalancing::Input::Pulled { partition, from });
             }
             RepairEffect::Equal { partition, with } => {

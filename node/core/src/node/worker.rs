@@ -91,7 +91,7 @@ pub(super) struct WorkerState {
     pub(super) requests_count: u64,
     /// The acks of other nodes that the directory check has not seen yet.
     pub(super) acked: Acked,
-    /// The pending handoffs that handoff has not seen yet, and when it must see them.
+    /// Missed writes not yet passed to hinted handoff, and the deadline for that.
     pub(super) pending_handoffs: Vec<PendingHandoff>,
     handoffs_due: Instant,
     /// The work that waits for the whole node.

@@ -94,7 +94,7 @@ impl ChangeListing {
     /// Adds the quorums of newly active layouts.
     pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
         if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
-            self.tally.also(tally);
+            self.tally.add_quorums(tally);
         }
     }
 

@@ -36,8 +36,11 @@ impl Proposing {
     pub(crate) fn new(around: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
         let info = validate::keyspace(around, proposal.place.keyspace)?;
         if !info.spec.kind.has_versions() {
-            let reason =
-                format!("keyspace `{}` is not consistent, so it has no versions, conditions or locks", info.name);
+            let reason = format!(
+                "keyspace `{}` is not consistent, so it has no versions, conditions or locks; use a \
+                     keyspace created with `--consistent`",
+                info.name
+            );
             return Err(RequestError::BadRequest { reason });
         }
         let partition = validate::place(info, &proposal.place)?;

@@ -147,7 +147,7 @@ impl Read {
 
     /// Makes this a read of a backup, which needs these replicas in addition to its quorum.
     pub(crate) fn pin(mut self, around: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
-        self.tally.also(backup::all_of(around, self.partition, pinned)?);
+        self.tally.add_quorums(backup::all_of(around, self.partition, pinned)?);
         Ok(Self { is_pinned: true, is_relaxed: false, ..self })
     }
 
@@ -172,7 +172,7 @@ impl Read {
             return;
         }
         if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
-            self.tally.also(tally);
+            self.tally.add_quorums(tally);
         }
         let owners = cx.around.rings.owners(self.partition);
         self.primaries_count = self.primaries_count.max(owners.len());
@@ -286,7 +286,7 @@ impl Read {
     fn discard_replies(&mut self, cx: &mut OpContext<'_>) {
         for (node, _) in std::mem::take(&mut self.replies) {
             self.tally.revoke(node);
-            self.tally.hope(node);
+            self.tally.await_again(node);
             self.behind.insert(node);
         }
         self.have = None;

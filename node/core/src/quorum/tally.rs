@@ -39,7 +39,7 @@ impl Tally {
     }
 
     /// Adds the quorums of further layouts.
-    pub(crate) fn also(&mut self, layouts: Tally) {
+    pub(crate) fn add_quorums(&mut self, layouts: Tally) {
         let new = layouts.layouts.into_iter().filter(|layout| !self.layouts.contains(layout));
         let new: Vec<_> = new.collect();
         self.layouts.extend(new);
@@ -65,7 +65,7 @@ impl Tally {
         if !self.responded.contains(&from) {
             self.responded.push(from);
         }
-        self.hope(from);
+        self.await_again(from);
     }
 
     /// Notes that `from` will not respond, because it refused or its connection is lost.
@@ -75,8 +75,8 @@ impl Tally {
         }
     }
 
-    /// Notes that `from` can count again, because a fallback was asked in its place.
-    pub(crate) fn hope(&mut self, from: NodeId) {
+    /// Notes that `from` can count again, because it is asked again, or a fallback in its place.
+    pub(crate) fn await_again(&mut self, from: NodeId) {
         self.lost.retain(|node| *node != from);
     }
 

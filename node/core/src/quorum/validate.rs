@@ -116,7 +116,7 @@ pub(crate) fn quorum(
         let numbers = ring.numbers(partition.class);
         let needed = match requested {
             None => standard(numbers),
-            Some(0) => return Err(RequestError::BadRequest { reason: "r and w are at least 1".into() }),
+            Some(0) => return Err(RequestError::BadRequest { reason: "r and w must be at least 1".into() }),
             Some(requested) if requested > numbers.n => {
                 return Err(RequestError::TooFewNodes { requested, nodes: numbers.n });
             }
@@ -189,7 +189,7 @@ pub(crate) fn open_all(
 pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> Result<Object, RequestError> {
     let delta = Object::decode_delta(&write.delta).map_err(|error| {
         let reason = if error != DecodeError::TooMany {
-            format!("the delta does not decode: {error}")
+            format!("cannot decode the delta: {error}")
         } else if write.can_fall_back {
             // A reset names each cell of its counters. A replica can bind one of any size.
             return RequestError::Crowded;

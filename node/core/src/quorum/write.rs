@@ -67,7 +67,7 @@ pub(crate) struct Write {
     others: SortedSet<NodeId>,
     fallbacks: Fallbacks,
     /// When fallbacks may be asked to stand in for primaries that have not responded.
-    patience: Option<Instant>,
+    hedge_at: Option<Instant>,
     /// Replicas and fallbacks that were asked and have not given their last response.
     waiting: SortedSet<NodeId>,
     /// Replicas that refused because of a differing view. They are asked again.
@@ -146,7 +146,7 @@ impl Write {
             others: primaries.iter().copied().collect(),
             primaries,
             fallbacks,
-            patience: None,
+            hedge_at: None,
             place,
             partition,
             w: wanted.w,
@@ -177,7 +177,7 @@ impl Write {
         }
 
         if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
-            self.tally.also(tally);
+            self.tally.add_quorums(tally);
         }
 
         let is_validated = self.validators.at().is_none() && self.may_be_stored;
@@ -260,7 +260,7 @@ impl Write {
         let now = cx.around.now.instant;
         let is_open = self.validators.until().is_none_or(|until| until > now);
         let step = if is_open { self.decide(cx) } else { self.pass_by(cx) };
-        if let Some(at) = self.validators.until().or(self.patience).filter(|at| *at > now) {
+        if let Some(at) = self.validators.until().or(self.hedge_at).filter(|at| *at > now) {
             cx.wake_at(at);
         }
         step
@@ -402,17 +402,17 @@ impl Write {
     }
 
     /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
-    /// Once `patience` is over, they also stand in for primaries that have not responded yet.
+    /// Once `hedge_at` has passed, they also stand in for primaries that have not responded yet.
     fn send_to_fallbacks(&mut self, cx: &mut OpContext<'_>) {
         if self.fallbacks.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
             return;
         }
 
-        let is_patient = self.patience.is_some_and(|until| until > cx.around.now.instant);
+        let is_before_hedge = self.hedge_at.is_some_and(|until| until > cx.around.now.instant);
         for primary in self.primaries.clone() {
             let verdict = self.tally.verdict();
             let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
-            let is_slow = !is_patient && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
+            let is_slow = !is_before_hedge && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
             let is_needed = match verdict {
                 QuorumVerdict::Reached => false,
                 QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
@@ -424,7 +424,7 @@ impl Write {
 
             let is_available = |node| cx.around.alive.contains(&node);
             if let Some(fallback) = self.fallbacks.choose(primary, is_available) {
-                self.tally.hope(primary);
+                self.tally.await_again(primary);
                 self.send(cx, fallback);
             }
         }

@@ -51,7 +51,7 @@ impl DurableRefills {
 
 /// The stored refill counts are damaged, or a newer version wrote them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("refill counts: {reason}")]
+#[error("cannot read the refill counts: {reason}")]
 pub struct RefillsError {
     reason: String,
 }
@@ -65,7 +65,7 @@ impl Refills {
         let bad = |error: codec::CodecError| damaged(error.to_string());
         let entries: Vec<(NodeId, Partition, StoreGeneration)> = match version {
             VERSION => codec::decode(body).map_err(bad)?,
-            other => return Err(damaged(format!("version {other}; this build knows {VERSION}"))),
+            other => return Err(damaged(format!("unsupported version {other}; this build reads {VERSION}"))),
         };
         let noted: RefillCounts =
             entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();

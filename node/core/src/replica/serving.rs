@@ -451,7 +451,7 @@ fn too_large(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<Pee
 
 /// Size of a request with its object from which its work is counted. Smaller ones are limited by their number.
 const COUNTED_BYTES: usize = 8 << 10;
-/// Of this many deltas that are merged without their row, one tells the flush debt of all.
+/// One in this many blind merges is sampled to estimate the cost of the next flush.
 const WEIGHED_ONE_OF: usize = 16;
 /// The read repair that a full disk takes. Guess: more than the writes that are in flight when disks fill up, and an
 /// eighth of the default ballast.

@@ -19,7 +19,7 @@ impl OperatorView<'_> {
     pub(crate) fn removal(&self, node: NodeId, accept_data_loss: bool) -> Result<IntentCommand, RequestError> {
         let refused = |reason: String| Err(RequestError::LayoutRefused { reason });
         if self.is_there(node) {
-            return refused(format!("node {node} can be reached: let it leave instead"));
+            return refused(format!("node {node} is reachable; decommission it with `shoal cluster leave` instead"));
         }
         if accept_data_loss {
             return Ok(IntentCommand::GiveUp { nodes: vec![node] });

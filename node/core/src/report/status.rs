@@ -74,13 +74,20 @@ impl<T: Copy> ReportView<'_, T> {
     fn serving(&self) -> Result<(), String> {
         let StoreMetrics { failed_count, stalled_count, count, .. } = self.stores;
         if failed_count > 0 {
-            return Err(format!("storage failed and is being reopened ({failed_count} of {count} stores)"));
+            return Err(format!(
+                "storage failed and is being reopened ({failed_count} of {count} stores); see the node's log"
+            ));
         }
         if stalled_count > 0 {
-            return Err(format!("the disk hangs: writes are not synced ({stalled_count} of {count} stores)"));
+            return Err(format!(
+                "the disk hangs: writes are not synced ({stalled_count} of {count} stores); check the device"
+            ));
         }
         if self.health.waits_for_duplicate {
-            return Err("another process runs as this node: this one waits until that one has ended".into());
+            return Err(
+                "another process runs as this node: this one waits until that one has ended; stop one of the two"
+                    .into(),
+            );
         }
         if self.view.rings.is_none() {
             return Err(formation_progress(self.view.metadata, self.health.failed_seeds));
@@ -92,7 +99,9 @@ impl<T: Copy> ReportView<'_, T> {
             return Err(DRAINING.into());
         }
         if self.view.metadata.is_superseded() {
-            return Err("another store goes on as this node".into());
+            return Err(
+                "another data directory is in use under this node's id; run only one process as this node".into()
+            );
         }
         Ok(())
     }
@@ -101,30 +110,37 @@ impl<T: Copy> ReportView<'_, T> {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.absence_warnings();
         if self.stores.pressure > 0.0 {
-            warnings.push("memtables are more than half full: write backpressure is on".into());
+            warnings.push(
+                "memtables are more than half full: write backpressure is on; if this lasts, write less or add nodes"
+                    .into(),
+            );
         }
         match self.stores.disk_space {
             DiskSpace::Enough => {}
             DiskSpace::Scarce => {
                 warnings.push(
-                    "the disk fills up: clients that have written much are refused, so that others can go on".into(),
+                    "the disk is filling up: the heaviest writers are refused; free some space or add nodes".into(),
                 );
             }
-            DiskSpace::Low => {
-                warnings.push("the disk is nearly full: writes are refused, reads and deletes go on".into())
-            }
+            DiskSpace::Low => warnings.push(
+                "the disk is nearly full: writes are refused, reads and deletes still work; \
+                     free some space or add nodes"
+                    .into(),
+            ),
             DiskSpace::None => {
-                warnings.push("the disk is full: the ballast file has given way; free some space".into())
+                warnings.push("the disk is full: the reserve in the ballast file was released; free some space".into())
             }
         }
         if self.handoff.is_half_full() {
             warnings.push(
-                "hints use more than half of their space: when that is full, sloppy writes will be refused".into(),
+                "hints use more than half of their space: when that is full, sloppy writes will be refused; \
+                 start or remove the nodes that are down"
+                    .into(),
             );
         }
 
         if self.view.state.presence == Presence::Parting {
-            warnings.push("this node is draining and still passes hints on: do not stop it yet".into());
+            warnings.push("this node is draining and still hands off hints: do not stop it yet".into());
         }
         warnings.extend(self.view.loss_warnings());
 

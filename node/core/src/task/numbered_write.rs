@@ -38,7 +38,7 @@ impl NumberedTask {
         validate::merges(info)?;
         let invalid = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         if info.spec.ttl_max_s().is_some() {
-            return invalid("an expiring keyspace purges its keys, so it takes no numbered writes");
+            return invalid("a keyspace with `ttl_max` does not support numbered writes; write without a session");
         } else if number == 0 {
             return invalid("the writes of a session are numbered from 1");
         }

@@ -25,10 +25,10 @@ pub struct ClusterSecret([u8; SECRET_BYTES]);
 #[non_exhaustive]
 pub enum SecretError {
     /// The text can be decoded, but has another length.
-    #[error("a cluster secret is {SECRET_BYTES} bytes, this one is {bytes}")]
+    #[error("a cluster secret must have {SECRET_BYTES} bytes; this one has {bytes}")]
     WrongLength { bytes: usize },
     /// The text is neither hex nor base64.
-    #[error("a cluster secret is written as 64 hex digits or as base64 of {SECRET_BYTES} bytes")]
+    #[error("a cluster secret must be 64 hex digits, or base64 of {SECRET_BYTES} bytes")]
     NotHexOrBase64,
     /// The text contains no secret.
     #[error("it does not contain a secret")]

@@ -47,10 +47,10 @@ pub(super) fn recognize<'a>(
         return Err(format!("its `aud` does not name `{name}` (setting `token_audience`)"));
     }
     if grants.len() > GRANTS_COUNT_MAX {
-        return Err(format!("`grants` has at most {GRANTS_COUNT_MAX} entries"));
+        return Err(format!("`grants` must have at most {GRANTS_COUNT_MAX} entries"));
     }
     if !Rights::of(&known.grants).cover(&grants) {
-        return Err(format!("the signing key {} may not grant as much", known.id()));
+        return Err(format!("its grants exceed those of the signing key {}", known.id()));
     }
     Ok(Principal {
         rights: Rights::of(&grants),
@@ -129,7 +129,7 @@ mod tests {
             (with("exp", json!(exp.to_string())), "claims"),
             (with("nbf", json!(exp + 60)), "yet"),
             (with("exp", json!(exp + 24 * 60 * 60 + 1)), "24 hours"),
-            (with("grants", json!(["write:app"])), "may not grant"),
+            (with("grants", json!(["write:app"])), "its grants exceed"),
             (with("grants", json!(["own:app"])), "invalid grant"),
             (with("sub", json!("")), "sub"),
             (with("sub", json!("ada\nby=operator")), "control characters"),

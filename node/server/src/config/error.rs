@@ -35,7 +35,7 @@ pub enum ConfigError {
         error: SecretError,
     },
     /// Both `SHOAL_SECRET` and `SHOAL_SECRET_FILE` are set.
-    #[error("the secret is given twice, directly and by file")]
+    #[error("the secret is given twice, directly and by file; remove one")]
     TwoSecrets,
     /// A setting without a default is not set.
     #[error("setting `{setting}` is missing")]
@@ -44,7 +44,7 @@ pub enum ConfigError {
     #[error("setting `{setting}` must have 1 to {NAME_BYTES_MAX} bytes and no control characters")]
     BadName { setting: &'static str },
     /// An address does not have the form `host:port`.
-    #[error("`{address}` is not host:port")]
+    #[error("invalid address `{address}`: expected host:port")]
     BadAddress { address: String },
     /// The setting has more addresses than fit into a hello.
     #[error("setting `{setting}` has more than {ADDRESSES_COUNT_MAX} addresses")]
@@ -75,7 +75,7 @@ pub enum ConfigError {
         max: usize,
     },
     /// The address can be reached from other machines, but there is no cluster secret.
-    #[error("refusing to listen on {listen}, beyond loopback, without a cluster secret")]
+    #[error("refusing to listen on {listen}, beyond loopback, without a cluster secret; set --secret-file")]
     NoSecret { listen: SocketAddr },
     /// The address can be reached from other machines, but access control is off.
     #[error("refusing to listen on {listen}, beyond loopback, with auth = off")]

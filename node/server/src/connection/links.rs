@@ -287,7 +287,7 @@ async fn take_response(frame: Frame, from: NodeId, sender: &EventSender) -> Resu
         Ok(response) => place.send(Event::Input(Input::PeerResponse { from, request, response })),
         // The request counts as having no response, because it may have taken effect.
         Err(error) if error.is_unknown_variant() => {
-            tracing::warn!(node = %from, "ignored a response that only a newer version knows");
+            tracing::warn!(node = %from, "ignored a response of a newer protocol version; upgrade this node");
         }
         Err(error) => return Err(bad(error)),
     }
@@ -381,7 +381,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     /// Reads the frame that begins the conversation.
     pub(crate) async fn first<T: DeserializeOwned>(&mut self, kind: FrameKind) -> Result<T, LinkEnd> {
-        let frame = timeout(HELLO_WITHIN, self.next()).await.map_err(|_| bad("no hello in time"))??;
+        let frame =
+            timeout(HELLO_WITHIN, self.next()).await.map_err(|_| bad("timed out waiting for the hello frame"))??;
         expect(&frame, kind)?;
         decode(&frame)
     }
@@ -394,9 +395,9 @@ pub(crate) fn expect(frame: &Frame, kind: FrameKind) -> Result<(), LinkEnd> {
         Ok(())
     } else if frame.kind == FrameKind::Goodbye {
         // A client can send one of any size, and this thread must not spend time on it.
-        Err(codec::decode_if_simple(&frame.body).map_or_else(|| bad("an invalid goodbye"), LinkEnd::Dismissed))
+        Err(codec::decode_if_simple(&frame.body).map_or_else(|| bad("invalid goodbye frame"), LinkEnd::Dismissed))
     } else {
-        Err(bad(format!("a {:?} frame where {kind:?} was due", frame.kind)))
+        Err(bad(format!("unexpected {:?} frame; expected {kind:?}", frame.kind)))
     }
 }
 

@@ -112,7 +112,9 @@ pub(crate) async fn take_large<T>(
 }
 
 pub(crate) fn too_slow() -> RequestError {
-    RequestError::BadRequest { reason: format!("the request would take over {} s", WHOLE_WITHIN.as_secs()) }
+    RequestError::BadRequest {
+        reason: format!("the request arrives too slowly: it would take over {} s", WHOLE_WITHIN.as_secs()),
+    }
 }
 
 /// Requests of up to this many bytes are read without waiting for capacity. A client can begin one on each of its

@@ -109,7 +109,7 @@ enum OutboxState {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkEnd {
     /// The other end has closed the connection.
-    #[error("closed by the other end")]
+    #[error("closed by the peer")]
     Closed,
     /// The transport failed.
     #[error("{0}")]
@@ -118,7 +118,7 @@ pub(crate) enum LinkEnd {
     #[error("refused: {0}")]
     Refused(RequestError),
     /// The other end has refused to continue.
-    #[error("the other end refused: {0}")]
+    #[error("refused by the peer: {0}")]
     Dismissed(RequestError),
     #[error("goodbye said")]
     GoodbyeSaid,
@@ -129,7 +129,7 @@ pub(crate) enum LinkEnd {
     #[error("the reader is too slow: {waiting_bytes} bytes wait for it, the limit is {bytes_max}")]
     SlowReader { waiting_bytes: usize, bytes_max: usize },
     /// Data waits for the other end, which has stopped reading.
-    #[error("the reader has taken nothing for {ms} ms")]
+    #[error("the peer has read nothing for {ms} ms")]
     StalledReader {
         /// For how long, in ms.
         ms: usize,

@@ -232,7 +232,9 @@ async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) 
     sent.lifetime = lifetime;
     if let Some(context) = context {
         if headers.contains_key(&CONTEXT) {
-            return Err(Problem::request(format!("there is a context in the body and another one in {CONTEXT}")));
+            return Err(Problem::request(format!(
+                "there is a context in the body and another one in {CONTEXT}; send only one"
+            )));
         }
         sent.seen = SeenContext::parse(&context)?;
     }

@@ -56,7 +56,10 @@ impl Messages {
                 // After a close message, the stream ends once the response to it was sent.
                 Some(Message::Ping(_) | Message::Pong(_) | Message::Close(_)) => {}
                 Some(Message::Text(_)) => {
-                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "a text message")));
+                    return Poll::Ready(Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "unexpected text message; expected a binary one",
+                    )));
                 }
                 None => return Poll::Ready(Ok(None)),
             }

@@ -101,7 +101,7 @@ impl Problem {
 
     /// Creates the error for a response of this node that does not fit the request.
     pub(super) fn senseless() -> Self {
-        Self::damaged("the node's response does not fit the request")
+        Self::damaged("internal error: unexpected type of response")
     }
 
     /// Whether the request was refused for its load, and can be repeated after a given time.

@@ -40,8 +40,8 @@ pub(crate) async fn serve(connection: &Connection, origins: &Origins, windows: &
             let end = session.serve(connection, windows, sender).await;
             debug!(%from, %end, "WebTransport ended");
         }
-        Ok(Err(error)) => debug!(%from, %error, "no WebTransport"),
-        Err(_) => debug!(%from, "no WebTransport in time"),
+        Ok(Err(error)) => debug!(%from, %error, "WebTransport handshake failed"),
+        Err(_) => debug!(%from, "WebTransport handshake timed out"),
     }
     connection.close(H3_NO_ERROR, b"");
 }

@@ -351,7 +351,7 @@ fn content(
 
 fn register(values: Option<Vec<GivenValue<'_>>>, value: Option<&RawValue>) -> Result<View, String> {
     let given = match (values, value) {
-        (Some(_), Some(_)) => return Err("`value` and `values` at once".into()),
+        (Some(_), Some(_)) => return Err("use either `value` or `values`".into()),
         (Some(values), None) if values.is_empty() => return Err("`values` is empty".into()),
         (Some(values), None) => values,
         (None, Some(value)) => vec![serde_json::from_str(value.get()).map_err(|error| said(&error))?],

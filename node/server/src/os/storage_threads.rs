@@ -201,7 +201,7 @@ impl Drop for StorageThreads {
         self.inboxes.wal.stop();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                tracing::error!("a storage thread panicked");
+                tracing::error!("a storage thread panicked; please report this bug");
             }
         }
         // Last, because the WAL thread can open the pools again.
@@ -271,7 +271,7 @@ impl<D: Disk> ThreadState<D> {
     /// Notes a failure, and sends the results. Returns `false` if they have no receiver any more.
     fn report(&self, done: Vec<StoreDone>) -> bool {
         if let Some(StoreDone::Failed(failure)) = done.last() {
-            tracing::error!(store = %self.options.place, %failure, "storage stopped");
+            tracing::error!(store = %self.options.place, %failure, "storage failed; check the disk");
             self.doubt(failure);
         }
         done.is_empty() || self.send_results(done)
@@ -298,7 +298,7 @@ impl<D: Disk> ThreadState<D> {
                     return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
                 Err(error) => {
-                    tracing::error!(store = %self.options.place, %error, "storage does not reopen");
+                    tracing::error!(store = %self.options.place, %error, "cannot reopen storage; check the disk");
                     if let OpenError::Disk(failure) = &error {
                         self.doubt(failure);
                     }

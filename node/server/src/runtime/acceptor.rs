@@ -120,7 +120,7 @@ async fn serve(accepted: Accepted, from: SocketAddr, acceptor: &Acceptor, permit
     let connection = match timeout(HANDSHAKE_WITHIN, accepted.established()).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%from, %error, "handshake failed"),
-        Err(_) => return debug!(%from, "handshake not finished in time"),
+        Err(_) => return debug!(%from, "handshake timed out"),
     };
     select(pin!(converse(&connection, acceptor, permit)), pin!(drop_datagrams_of_clients(&connection))).await;
 }

@@ -85,13 +85,13 @@ pub enum StartError {
 #[non_exhaustive]
 pub enum ServerFailure {
     /// Its storage threads have ended.
-    #[error("the storage threads have ended")]
+    #[error("the storage threads have ended; see the log, and restart the node")]
     Storage,
     /// Its files must not be used any more. Call `Server::set_aside`, and start it again.
     #[error("the files of the data directory must be set aside")]
     SetAside { is_refilled: bool },
     /// The program has a bug; the message is on stderr.
-    #[error("the node has panicked")]
+    #[error("the node has panicked; restart it, and please report this bug")]
     Panicked,
 }
 

@@ -90,7 +90,7 @@ fn verify(chain: &[CertificateDer<'static>], roots: Arc<RootCertStore>, node: No
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let found = found.map_err(|error| wrong(path, error))?;
-    if found.is_empty() { Err(wrong(path, "no certificate in it")) } else { Ok(found) }
+    if found.is_empty() { Err(wrong(path, "no certificate in it; expected PEM")) } else { Ok(found) }
 }
 
 /// Creates the error for a file.
@@ -163,7 +163,7 @@ mod tests {
             (&params(&["*.node.shoal.internal"]), own.pem(), "\"node.shoal.internal\""),
             (&ended, own.pem(), "expired"),
             (&for_servers, own.pem(), "cert.pem"),
-            (&params(&NAMES), String::new(), "ca.pem: no certificate in it"),
+            (&params(&NAMES), String::new(), "ca.pem: no certificate in it; expected PEM"),
         ] {
             let refused = read(params, &own, &trusted).err().expect(said);
             assert!(refused.contains(said), "{refused} where {said} was due");

@@ -52,7 +52,9 @@ impl SelfIssued {
                 CertifiedKey::from_der(issued.chain, issued.key, &provider()).map_err(TlsError::new)
             });
             // Only a fault in this program or its libraries can cause an error.
-            let issued = issued.inspect_err(|error| warn!(%error, "no certificate for HTTPS")).ok()?;
+            let issued = issued
+                .inspect_err(|error| warn!(%error, "cannot issue a certificate for HTTPS; please report this bug"))
+                .ok()?;
             *last = Some((now, Arc::new(issued)));
         }
         last.as_ref().map(|(_, shown)| Arc::clone(shown))

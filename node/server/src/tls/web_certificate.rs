@@ -66,7 +66,12 @@ impl WebCertificates {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         if made.as_ref().is_none_or(|period| period.number != number) {
             // Only a fault in this program or its libraries can cause an error.
-            *made = self.make(number).inspect_err(|error| warn!(%error, "no certificate for browsers")).ok();
+            *made = self
+                .make(number)
+                .inspect_err(
+                    |error| warn!(%error, "cannot issue a certificate for WebTransport; please report this bug"),
+                )
+                .ok();
         }
         made.clone()
     }

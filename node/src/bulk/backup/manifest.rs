@@ -115,7 +115,7 @@ pub(super) enum Unreadable {
     #[error("the file does not match its digest")]
     Damaged,
     /// A newer program wrote the manifest.
-    #[error("the format has version {version}, but this program supports at most {}", VERSION)]
+    #[error("the format has version {version}, but this program supports at most {}; use a newer one", VERSION)]
     Newer {
         /// Version of the format.
         version: u32,

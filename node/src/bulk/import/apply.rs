@@ -324,7 +324,7 @@ impl<'a> Applier<'a> {
             match response {
                 Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),
                 Ok(BatchResponse::Written(_)) => {
-                    let error = Error::Protocol { reason: "the response to a read describes a write".into() };
+                    let error = Error::Protocol { reason: "unexpected response to a read".into() };
                     note_error(&mut tried[at], Some(error), self.is_restore)?;
                 }
                 Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,

@@ -84,7 +84,8 @@ fn utf16(mut input: impl Read, unit: Utf16Unit) -> impl FnMut() -> io::Result<Op
         // The first half of a surrogate pair waits for the second.
         units.pop_if(|last| (0xd800..0xdc00).contains(last));
         bytes.drain(..2 * units.len());
-        let text = String::from_utf16(&units).map_err(|_| invalid("the text begins as UTF-16, but is not"))?;
+        let text = String::from_utf16(&units)
+            .map_err(|_| invalid("invalid UTF-16 after a byte order mark; convert the file to UTF-8"))?;
         Ok(Some(text.into_bytes()))
     }
 }

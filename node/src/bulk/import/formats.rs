@@ -220,7 +220,7 @@ fn check_is_record(first: &str) -> io::Result<()> {
 
 fn needs_key<'a>(names: impl Iterator<Item = &'a str>) -> io::Error {
     invalid(format!(
-        "these are no records of `shoal export`; choose the key of each row with --key, from {}",
+        "the input is not in the format of `shoal export`; choose the key of each row with --key, from {}",
         listed(names)
     ))
 }

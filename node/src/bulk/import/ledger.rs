@@ -98,7 +98,10 @@ impl Ledger {
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::file(path, &io::Error::other("another process is running the same import")));
+                return Err(Failure::file(
+                    path,
+                    &io::Error::other("another process is running the same import; wait for it, or stop it"),
+                ));
             }
             Err(TryLockError::Error(error)) => return Err(Failure::file(path, &error)),
         }

@@ -97,11 +97,11 @@ impl StoreFailure {
 #[non_exhaustive]
 pub enum OpenError {
     /// The data directory belongs to another node. Start with that node's name, or use another directory.
-    #[error("the data directory belongs to node {found}, not {expected}")]
+    #[error("the data directory belongs to node {found}, not {expected}; check --data-dir and --name")]
     OtherNode { found: NodeId, expected: NodeId },
     /// The data directory belongs to another cluster. Start with that cluster's name and secret, or use
     /// another directory.
-    #[error("the data directory belongs to cluster {found}, not {expected}")]
+    #[error("the data directory belongs to cluster {found}, not {expected}; check --data-dir and --cluster")]
     OtherCluster { found: ClusterId, expected: ClusterId },
     /// The data directory has another number of stores, or this is another one of them. The number is fixed
     /// when the directory is created: start with that number, or omit it.
@@ -115,7 +115,7 @@ pub enum OpenError {
     )]
     OtherFormat { found: u32 },
     /// Another process uses the data directory. Stop that process.
-    #[error("the data directory is in use by another process")]
+    #[error("the data directory is in use by another process; stop that process, or choose another --data-dir")]
     Locked,
     /// A file is damaged or missing. Restore it, or empty the directory and let the node catch up from the
     /// others.
@@ -183,7 +183,7 @@ impl<D: Disk> Engine<D> {
         let (wal, ReplayedWal { memtable, mut damaged_records }) =
             in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
         if wal.epoch() < wal_epoch && !Rule::WalEndIsRecorded.is_broken() {
-            tracing::error!("the newest file of the write-ahead log is missing");
+            tracing::error!("the newest file of the write-ahead log is missing (docs/runbooks/damaged-disk.md)");
             damaged_records += 1;
         }
         let recovered = Recovered {
@@ -374,7 +374,7 @@ fn replay<D: Disk>(
     })?;
 
     for damage in &found.damage {
-        tracing::error!(?damage, "the write-ahead log is damaged");
+        tracing::error!(?damage, "the write-ahead log is damaged (docs/runbooks/damaged-disk.md)");
     }
     // A truncated segment may have contained records; their number is unknown.
     let is_loss = |damage: &&Damage| matches!(damage.what, Damaged::Records { .. } | Damaged::Length);

@@ -138,7 +138,7 @@ impl<F: StorageBackend> Wal<F> {
         segment::clear_unfinished(disk)?;
         let found = replay::read(disk, store_id, replay_from, visit)?;
         if found.next_epoch.max(found.replayed.last.0) > NUMBER_MAX {
-            return Err(StoreFailure::Damaged { reason: "the write-ahead log has an impossible epoch or lsn".into() });
+            return Err(StoreFailure::Damaged { reason: "the write-ahead log has an invalid epoch or lsn".into() });
         }
         if let Some(tail) = &found.tail {
             let file = disk.open_wal(&tail.segment)?;

@@ -126,7 +126,7 @@ impl<T: Copy> DirectoryCheck<T> {
         if !std::mem::replace(&mut self.duplicate_claims.has_own, true) {
             tracing::error!(
                 %witness,
-                "another process runs as this node: this one serves nothing until that one has ended"
+                "another process runs as this node; refusing requests until it ends: stop one of the two"
             );
             self.duplicate_connections.has_own = true;
             out.push(Effect::Renew(view.all_cells()));

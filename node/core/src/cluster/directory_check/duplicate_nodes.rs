@@ -86,7 +86,7 @@ impl<T: Copy> DirectoryCheck<T> {
     ) -> Result<(), RequestError> {
         let Member { node, boot_nonce: process, .. } = *member;
         if self.waits_for_duplicate(now) {
-            return Err(not_yet("this process waits until another process of its node has ended"));
+            return Err(not_yet("another process runs as this node; waiting for it to end"));
         }
         let linked = match view.linked.get(&node).copied() {
             // The claimant cannot be asked before this node has dialed it.
@@ -140,7 +140,7 @@ impl<T: Copy> DirectoryCheck<T> {
             let name = view.name;
             tracing::error!(
                 name,
-                "another process runs as this node: this one serves nothing until that one has ended"
+                "another process runs as this node; refusing requests until it ends: stop one of the two"
             );
         }
         self.duplicate_connections.refused_until = Some(now + REFUSED_FOR);
@@ -153,7 +153,7 @@ impl<T: Copy> DirectoryCheck<T> {
         }
         if view.metadata.state().is_given_up(view.me) {
             // Other nodes have taken this node's place since, so it must not continue from its old data.
-            tracing::error!("an operator gave up this node's data as lost: continuing as a new node");
+            tracing::error!("an operator has accepted the loss of this node's data; rejoining as a new node");
             out.push(Effect::Renew(Vec::new()));
         } else if view.metadata.is_superseded() {
             self.found_superseded(view, out);
@@ -174,10 +174,15 @@ impl<T: Copy> DirectoryCheck<T> {
         }
 
         if !std::mem::replace(&mut self.duplicate_connections.was_superseded, true) {
-            tracing::error!("another store took over as this node: a second process, or this is an older directory");
+            tracing::error!(
+                "another data directory was used under this node's id; resyncing from other replicas: check \
+                 that only one process runs as this node"
+            );
             out.push(if self.is_proven { Effect::RenewIntact } else { Effect::Renew(view.all_cells()) });
         } else if !std::mem::replace(&mut self.duplicate_connections.has_own, true) {
-            tracing::error!("another process runs as this node: this one serves nothing until it is started again");
+            tracing::error!(
+                "another process runs as this node; refusing requests: stop the other process, then restart this one"
+            );
         }
     }
 }
@@ -186,7 +191,7 @@ fn not_yet(reason: &str) -> RequestError {
     RequestError::NotServing { reason: reason.into() }
 }
 
-const PROBING: &str = "another process of that node is connected; this node is asking whether it still runs";
+const PROBING: &str = "another process with the same node id is connected; checking whether it still runs";
 /// How long the response of a process counts. Guess: a few attempts of the other process.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a refusal counts: longer than a process waits between two attempts to link.

@@ -28,7 +28,7 @@ pub(super) struct WitnessNotes {
 
 /// The notes cannot be read, because they are damaged or a newer version wrote them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("notes of the directory check: {reason}")]
+#[error("cannot read the record of the directory check: {reason}")]
 pub struct NotesError {
     reason: String,
 }
@@ -50,7 +50,7 @@ impl WitnessNotes {
             Some(None) => return Err(damaged("empty".into())),
             Some(Some((&VERSION, body))) => codec::decode(body).map_err(|error| damaged(error.to_string()))?,
             Some(Some((version, _))) => {
-                return Err(damaged(format!("version {version}; this build knows {VERSION}")));
+                return Err(damaged(format!("unsupported version {version}; this build reads {VERSION}")));
             }
         };
         earlier.extend(last.map(|boot_nonce| EarlierProcess { boot_nonce, held }));

@@ -49,7 +49,10 @@ impl<T: Copy> Witness<T> {
         } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_some() {
             self.notes.acked.forget_earlier(&claim);
         } else {
-            tracing::error!(limit = SEEN_COUNT_MAX, "the table of other nodes' stores is full: refusing new stores");
+            tracing::error!(
+                limit = SEEN_COUNT_MAX,
+                "cannot confirm another node's data directory: the table of known stores is full"
+            );
             return out.push(claim.refuse(Refusal::overloaded(Resource::Memory)));
         }
         self.waiting.push(WaitingClaim {

@@ -47,7 +47,9 @@ impl Credentials {
     /// Changes the limits of a name, and returns their new revision.
     pub(super) fn set_limits(&mut self, name: &str, change: LimitsChange) -> Result<u64, RequestError> {
         if !self.records.values().any(|credential| credential.name == name) {
-            return Err(RequestError::BadRequest { reason: "no token or signing key has this name".into() });
+            return Err(RequestError::BadRequest {
+                reason: "no token or signing key has this name; see `shoal token list`".into(),
+            });
         }
         let (revision, limits) = self.limits_of(name);
         let revision = revision.saturating_add(1);
@@ -68,7 +70,7 @@ impl Credentials {
         }
         if let Some(other) = self.records.values().find(|other| can_share_users(&credential, other)) {
             return wrong(&format!(
-                "its users could not be told from those of the signing key `{}`; choose another name",
+                "this name could give the same user ids as the signing key `{}`; choose another name",
                 other.name
             ));
         }

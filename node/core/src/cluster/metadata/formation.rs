@@ -63,7 +63,9 @@ impl fmt::Display for Standing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Formed => f.write_str("the cluster is formed"),
-            Self::FoundingNotRequested => f.write_str("there are no seeds, and `found_alone` is not set"),
+            Self::FoundingNotRequested => {
+                f.write_str("there are no seeds, and `found_alone` is not set: set one of them")
+            }
             Self::AwaitingMembers { seen, expect } => write!(f, "{seen} of {expect} members found"),
             Self::AwaitingSeeds(seeds) => write!(f, "waiting for seeds {}", seeds.join(", ")),
             Self::AwaitingProposal { from } => write!(f, "waiting for node {from} to propose a layout"),

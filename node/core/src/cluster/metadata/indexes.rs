@@ -134,7 +134,7 @@ impl IndexCommand {
                 table.definitions.insert(IndexDefinition { stamp: (time, self.store), name: name.clone(), spec });
             }
         } else if table.definitions.extract_if(.., |one| one.name == *name).count() == 0 {
-            return Err(bad(format!("the keyspace `{}` has no index `{name}`", record.name)));
+            return Err(bad(format!("the keyspace `{}` has no index `{name}`; see `shoal index list`", record.name)));
         }
         table.seen.insert(self.store, time);
         Ok(IndexChange { command: self, time })
@@ -157,7 +157,7 @@ impl IndexChange {
         };
         match (table.admit(name, spec), table.has(name, spec)) {
             (Ok(()), true) => Some(Ok(())),
-            (Ok(()), false) => Some(Err(bad(format!("the index `{name}` was dropped while it was created")))),
+            (Ok(()), false) => Some(Err(bad(format!("the index `{name}` was dropped concurrently; create it again")))),
             (Err(_), true) if !is_over => None,
             (Err(conflict), _) => {
                 table.definitions.retain(|one| one.stamp != (self.time, *store));

@@ -327,7 +327,9 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
             may_leave(node, state)?;
             remove(&[node], When::Now, state, peers)
         }
-        IntentCommand::Commit if state.staged().is_empty() => Err(refused("nothing is staged")),
+        IntentCommand::Commit if state.staged().is_empty() => {
+            Err(refused("nothing is staged; see `shoal cluster plan`"))
+        }
         IntentCommand::Commit => assign(state.staged().clone(), When::Now, state),
         IntentCommand::AcceptLoss(stores) if stores.is_empty() => Err(refused("there is no loss to accept")),
         IntentCommand::AcceptLoss(stores) => {
@@ -369,7 +371,7 @@ fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut MetadataSta
     let staged = when == When::AtCommit;
     let meant = state.target().map(|target| target.intent().join(&Intent { nodes: roles.clone() }));
     if !staged && meant.is_none_or(|meant| meant.holders().is_empty()) {
-        return Err(refused("no node would be left to hold data"));
+        return Err(refused("no node would be left to hold data; add a node first"));
     }
     let revisions = roles.iter().map(|(&node, role)| (node, role.revision)).collect();
     let sought = Sought::Roles { revisions, staged };
@@ -404,10 +406,10 @@ fn changed(
     let known = staged.or(published);
     let present = peers.by_id.get(&node).map(|peer| &peer.role).filter(|_| state.incarnation(node).is_some());
     let Some(role) = known.or(present) else {
-        return Err(refused("the node is unknown"));
+        return Err(refused("the node is unknown; see `shoal members`"));
     };
     if published.is_none() && leaving == Some(true) {
-        return Err(refused("the node is not a member"));
+        return Err(refused("the node is not a member; see `shoal cluster status`"));
     }
 
     let state_of = |leaving| if leaving { NodeState::Leaving } else { NodeState::Active };
@@ -426,7 +428,7 @@ fn changed(
 
     let stays = |other: &NodeId| *other != node;
     if (changed.state == NodeState::Leaving || changed.weight == 0) && !target.members().iter().any(stays) {
-        return Err(refused("the node is the last member that holds data"));
+        return Err(refused("the node is the last member that holds data; add another node first"));
     }
     Ok(changed)
 }
@@ -435,7 +437,7 @@ fn changed(
 fn may_leave(node: NodeId, state: &MetadataState) -> Result<(), RequestError> {
     let is_waited_for = |other: &NodeId| *other != node && !state.is_given_up(*other);
     match state.replaced().keys().find(|other| is_waited_for(other)) {
-        Some(other) => Err(refused(&format!("node {other} is still catching up"))),
+        Some(other) => Err(refused(&format!("node {other} is still catching up; try again when it has finished"))),
         None => Ok(()),
     }
 }

@@ -91,7 +91,7 @@ impl DroppedPartitions {
     pub(super) fn drop_rows(&mut self, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         for partition in std::mem::take(&mut self.partitions) {
             if view.is_given_away(partition) {
-                tracing::info!(?partition, "dropping a partition that this node gave away");
+                tracing::info!(?partition, "deleting a partition that has moved to other nodes");
                 out.push(Effect::Drop(partition));
             }
         }

@@ -56,7 +56,9 @@ impl Rebalancing {
             self.caught_up.clear();
         }
         if before.nodes.is_empty() && !self.lost_votes.nodes.is_empty() {
-            tracing::error!("most replicas of some consistent keys have lost their votes: see `shoal status`");
+            tracing::error!(
+                "consistent keys are unavailable, because most of their replicas have lost data; see `shoal status`"
+            );
         }
     }
 
@@ -107,7 +109,7 @@ impl Rebalancing {
             let pulls = view.lost(ring).map(|pull| view.preferring_intact(ring, pull)).collect();
             if self.pulls.need(PullPurpose::Recovery, pulls, |node| view.drawbacks(node), wanted) {
                 self.caught_up.insert(layout.id());
-                tracing::info!(layout = %layout.id(), "caught up: everything that others hold is here again");
+                tracing::info!(layout = %layout.id(), "caught up with the other replicas");
             }
         }
     }
@@ -199,7 +201,7 @@ fn retire_layouts(view: &RebalancingView<'_>, rings: &Rings, out: &mut Vec<Effec
         let step = RebalancingStep { from, to: rings.target() };
         if step.is_over(view.classes(), &evidence(view.metadata.state(), step)) {
             let (layout, successor) = (from.layout().id(), rings.target().layout().id());
-            tracing::info!(%layout, %successor, "nothing depends on the older layout any more");
+            tracing::info!(%layout, %successor, "rebalancing finished; retiring the old layout");
             out.push(Effect::Attest(MetadataInput::Retire { layout }));
         }
     }

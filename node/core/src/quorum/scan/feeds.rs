@@ -75,7 +75,7 @@ impl Feeds {
         // A layout that is newer than the request can have fewer replicas than `r`.
         let needed = |numbers: Numbers| r.map_or(numbers.r, |r| r.min(numbers.n));
         if let Ok((tally, _)) = validate::quorum(around.rings, self.list.partition, None, needed) {
-            self.tally.also(tally);
+            self.tally.add_quorums(tally);
         }
 
         let mut owners = around.rings.owners(self.list.partition);

@@ -61,7 +61,7 @@ impl Selection {
         let info = validate::keyspace(around, scan.keyspace)?.clone();
         query.check()?;
         if scan.limit == 0 {
-            return Err(bad("the limit of a scan is at least 1"));
+            return Err(bad("the limit of a scan must be at least 1"));
         }
         if scan.limit > SCAN_LIMIT_MAX {
             return Err(RequestError::Limit {
@@ -84,7 +84,9 @@ impl Selection {
             ScanScope::Collection(_) if unnamed.is_some() => {
                 return Err(bad("a keyspace with layout key has no collections to scan"));
             }
-            ScanScope::Collection(collection) if collection.is_empty() => return Err(bad("the collection is empty")),
+            ScanScope::Collection(collection) if collection.is_empty() => {
+                return Err(bad("the collection name must not be empty"));
+            }
             ScanScope::Collection(collection) => {
                 validate::names(collection, &[])?;
                 let place = Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() };
@@ -117,26 +119,26 @@ impl Selection {
         }
         let mut parts = codec::decode::<Vec<Bytes>>(cursor).unwrap_or_default().into_iter();
         let [Some(collection), Some(key), term, order, None] = [(); 5].map(|()| parts.next()) else {
-            return Err(bad("the cursor is damaged"));
+            return Err(bad("the cursor is damaged; start again without it"));
         };
         validate::names(&collection, key.strip_suffix(b"\0").unwrap_or(&key[..]))
-            .map_err(|_| bad("the cursor is damaged"))?;
+            .map_err(|_| bad("the cursor is damaged; start again without it"))?;
         if let Some(order) = &order {
             self.query.reverse = order.starts_with(b".");
         }
 
         let term = term.unwrap_or_default();
         if term.len() > TERM_KEY_BYTES_MAX {
-            return Err(bad("the cursor is damaged"));
+            return Err(bad("the cursor is damaged; start again without it"));
         }
         let own = self.order_text();
         let fits = if term.is_empty() { own.is_none() || self.is_count } else { own.is_some() && order == own };
         if !fits {
-            return Err(bad("the cursor belongs to a query with another order"));
+            return Err(bad("the cursor belongs to a query with another order; start again without it"));
         }
         // The walk of an index across collections can end at an entry of another one.
         if term.is_empty() && self.collection.as_ref().is_some_and(|own| *own != collection) {
-            return Err(bad("the cursor belongs to another collection"));
+            return Err(bad("the cursor belongs to another collection; start again without it"));
         }
         Ok(self.position(term, collection, if self.scan.reverse { key } else { predecessor(&key) }))
     }

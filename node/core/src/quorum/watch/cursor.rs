@@ -79,8 +79,8 @@ impl WatchCursor {
             Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
                 return Ok(Self { marks: marks.into_iter().collect(), receipt });
             }
-            Some(Ok(_)) => "the cursor is of another place or version",
-            Some(Err(_)) | None => "the cursor is damaged",
+            Some(Ok(_)) => "the cursor belongs to another watch or version; start again without it",
+            Some(Err(_)) | None => "the cursor is damaged; start again without it",
         };
         Err(RequestError::BadRequest { reason: reason.into() })
     }

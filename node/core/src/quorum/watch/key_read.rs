@@ -50,7 +50,7 @@ impl KeyRead {
     ) -> Self {
         // All replicas that reported the key must respond, because the others may not have the change yet.
         if !reporters.is_empty() {
-            tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
+            tally.add_quorums(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
         }
         let source = owners.contains(&cx.around.me).then_some(cx.around.me);
         let (objects, missing) = Default::default();

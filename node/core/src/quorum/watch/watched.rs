@@ -34,13 +34,13 @@ impl Watched {
         let hash = place.row_hash() ^ u64::from(partition.unwrap_or(0));
         let partition = if let Some(index) = partition {
             if index >= PARTITIONS_COUNT || !place.collection.is_empty() || !place.key.is_empty() {
-                return bad("no such partition, or a partition with a collection or a key");
+                return bad("a watch of a partition needs a valid partition number, and no collection or key");
             }
             Partition { class: info.spec.class, index }
         } else if !place.key.is_empty() {
             validate::place(info, &place)?
         } else if info.spec.layout == KeyspaceLayout::Key || place.collection.is_empty() {
-            return bad("neither a key nor a collection");
+            return bad("a watch needs a key, a collection or a partition");
         } else {
             place.partition(info.spec.class)
         };

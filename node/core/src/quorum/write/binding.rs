@@ -41,9 +41,8 @@ impl Write {
         let proven = validate::open_all(around, &place, &contexts)?;
         let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
         if let Some(terms) = &offline {
-            let removal = Object::decode_delta(&terms.removal).map_err(|error| RequestError::BadRequest {
-                reason: format!("the removal does not decode: {error}"),
-            })?;
+            let removal = Object::decode_delta(&terms.removal)
+                .map_err(|error| RequestError::BadRequest { reason: format!("cannot decode the removal: {error}") })?;
             removal.check_removal(&proven, around.calendar.horizon).map_err(|_| RequestError::ForgedContext)?;
         }
         // In an expiring keyspace, a row has one value and no removals.

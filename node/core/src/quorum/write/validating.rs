@@ -77,7 +77,7 @@ impl Write {
         }
         if self.fallbacks.left() > 0 {
             let at = cx.around.now.instant + cx.hedge.delay();
-            self.patience = Some(at);
+            self.hedge_at = Some(at);
             cx.wake_at(at);
         }
     }

@@ -102,7 +102,10 @@ impl WalkPage {
                 continue;
             }
             let Some(object) = object else {
-                tracing::warn!(?key, "an object is too large to be copied from another node");
+                tracing::warn!(
+                    ?key,
+                    "cannot repair an object that is too large to transfer (docs/runbooks/stalled-repair.md)"
+                );
                 cx.omissions.has_too_large = true;
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Write amplification: limits how fast a replica hands out deltas that are much larger than their operations.
+//! Delta amplification: limits how fast a replica hands out deltas that are much larger than their operations.
 //!
 //! A removal contains its context, and a floor for each counter that it resets. So a request of a few bytes can have a
 //! response of megabytes, which neither its link nor its coordinator has counted. The queues charge only its time and its write.
@@ -13,15 +13,15 @@ use shoal_protocol::time::Instant;
 use crate::admission::{MEDIUM_BYTES, TenantBuckets};
 
 #[derive(Debug)]
-pub(crate) struct WriteAmplification(TenantBuckets);
+pub(crate) struct DeltaAmplification(TenantBuckets);
 
-impl Default for WriteAmplification {
+impl Default for DeltaAmplification {
     fn default() -> Self {
         Self(TenantBuckets::new(BURST))
     }
 }
 
-impl WriteAmplification {
+impl DeltaAmplification {
     /// Counts the bytes by which a delta is larger than its operation.
     ///
     /// # Errors
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn large_deltas_of_a_principal_wait_for_each_other_and_all_others_pass() {
-        let mut limit = WriteAmplification::default();
+        let mut limit = DeltaAmplification::default();
         let mut passes = |ms: u64, of, bytes| limit.add(Instant(1_000 * ms), Some(Tenant::of(of)), bytes).is_ok();
         assert!(passes(0, 1, 4 << 20) && !passes(100, 1, 64 << 10));
         assert!(passes(100, 1, MEDIUM_BYTES as usize) && passes(100, 2, 4 << 20) && passes(1_000, 1, 4 << 20));

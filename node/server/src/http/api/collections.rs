@@ -88,7 +88,9 @@ fn listing_of(parameters: CollectionsParameters) -> Result<CollectionListing, Pr
     let Some(cursor) = parameters.cursor else { return Ok(CollectionListing::new(prefix)) };
     let listing = URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| codec::decode::<CollectionListing>(&bytes).ok());
     let listing = listing.filter(|listing| *listing.prefix() == prefix);
-    listing.ok_or_else(|| Problem::request("cursor: it is damaged, or of a listing with another prefix"))
+    listing.ok_or_else(|| {
+        Problem::request("cursor: it is damaged, or belongs to a listing with another prefix; start again without it")
+    })
 }
 
 /// Collections of a page, if the request sets no limit.

@@ -103,7 +103,9 @@ impl Terms {
             || self.fence.and(other.fence).is_some()
             || self.idempotency_key.and(other.idempotency_key).is_some()
         {
-            return Err(Problem::request("a condition, fence or idempotency key is in both the body and a header"));
+            return Err(Problem::request(
+                "a condition, fence or idempotency key is in both the body and a header; send only one",
+            ));
         }
         Ok(Self {
             condition: self.condition.or(other.condition),
@@ -277,7 +279,7 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
     let mut values = headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default().trim());
     match (values.next(), values.next()) {
         (value, None) => Ok(value),
-        (_, Some(_)) => Err(Problem::request(format!("{name}: a write takes this header once"))),
+        (_, Some(_)) => Err(Problem::request(format!("{name}: duplicate header; send it once"))),
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         caller.beside(body.len(), move || read(&body)).await??;
 
     let cursor = cursor.map(|text| text.parse::<Cursor>()).transpose();
-    let cursor = cursor.map_err(|_| bad("cursor", "it is damaged; use that of the previous page as it is"))?;
+    let cursor = cursor.map_err(|_| bad("cursor", "it is damaged; pass the cursor of the previous page unchanged"))?;
     let scan = Scan {
         keyspace: info.id,
         scope: collection.map_or(ScanScope::Keyspace, ScanScope::Collection),

@@ -32,7 +32,7 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         (TRANSFER_ENCODING, "chunked", StatusCode::NOT_IMPLEMENTED),
     ] {
         if headers.get_all(&name).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(plain.as_bytes())) {
-            let detail = format!("{name}: a body is taken as it is, not compressed or encoded");
+            let detail = format!("{name}: compressed or encoded bodies are not supported");
             return Err(Problem::new(status, "bad_request", detail));
         }
     }

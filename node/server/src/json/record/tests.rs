@@ -101,7 +101,7 @@ fn an_error_names_the_mistake_in_the_line() {
         ("{}", "missing field `key`"),
         (r#"{"key":"k"}"#, "`values` (or `value`) is missing"),
         (r#"{"key":"k","values":[]}"#, "`values` is empty"),
-        (r#"{"key":"k","value":{"json":1},"values":[{"json":1}]}"#, "at once"),
+        (r#"{"key":"k","value":{"json":1},"values":[{"json":1}]}"#, "either `value` or `values`"),
         (r#"{"key":"k","value":{"json":1,"base64":""}}"#, "either `json` or `base64`"),
         (r#"{"key":"k","value":{"json":1,"content_type":"text/plain"}}"#, "not text/plain"),
         (r#"{"key":"k","value":{"base64":"*"}}"#, "not base64"),

@@ -205,7 +205,7 @@ impl EventLoop<'_> {
         self.connections.add_peer(node, boot_nonce, outbox);
         self.learn(hello.member.clone(), None);
         if self.common.links.add(node, self.node.id(), boot_nonce) {
-            info!(%node, name = hello.member.name, "linked");
+            info!(%node, name = hello.member.name, "peer connected");
             self.node.handle(Input::PeerUp { hello: Box::new(hello) });
         }
         Ok(())
@@ -256,14 +256,14 @@ impl EventLoop<'_> {
 
     fn check_trust(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
         if self.cut.contains(&hello.member.node) {
-            return Err(RequestError::NotServing { reason: "cut off on purpose".to_owned() });
+            return Err(RequestError::NotServing { reason: "disconnected by fault injection".to_owned() });
         }
         self.node.whole(|node, now, effects| node.greet(now, hello, effects)).inspect_err(|error| {
             // The node tries again at once, so this is not worth a warning.
             if matches!(error, RequestError::NotServing { .. }) {
-                debug!(node = %hello.member.node, %error, "put a node off");
+                debug!(node = %hello.member.node, %error, "deferred a peer connection");
             } else {
-                warn!(node = %hello.member.node, %error, "refused a node");
+                warn!(node = %hello.member.node, %error, "refused a peer connection");
             }
         })
     }

@@ -55,7 +55,7 @@ impl HttpsFiles {
         let chain = CertificateDer::pem_slice_iter(&text.certificate).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|error| wrong(&self.certificate, error))?;
         if chain.is_empty() {
-            return Err(wrong(&self.certificate, "no certificate in it"));
+            return Err(wrong(&self.certificate, "no certificate in it; expected PEM"));
         }
 
         let key = PrivateKeyDer::from_pem_slice(&text.key).map_err(|error| {
@@ -129,7 +129,7 @@ impl Followed {
                 *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
                 info!(file = %self.files.certificate.display(), "HTTPS uses the new certificate");
             }
-            Err(error) => warn!(%error, "HTTPS keeps its certificate, because the new one cannot be used"),
+            Err(error) => warn!(%error, "cannot reload the HTTPS certificate; the old one stays in use"),
         }
     }
 
@@ -201,7 +201,7 @@ mod tests {
             (&*certificate, &*key, None),
             (&certificate, &other_key, Some("key.pem: not the key of the certificate in")),
             (half, &key, Some("cert.pem: ")),
-            ("", &key, Some("cert.pem: no certificate in it")),
+            ("", &key, Some("cert.pem: no certificate in it; expected PEM")),
             (&certificate, "", Some("key.pem: no private key in it")),
             (&certificate, &certificate, Some("key.pem: no private key in it")),
         ] {

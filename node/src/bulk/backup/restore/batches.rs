@@ -25,7 +25,7 @@ impl FinishedBatches {
     pub(super) fn open(directory: PathBuf) -> Result<Self, Failure> {
         let fail = |error| Failure::file(&directory, &error);
         make_durable_directory(&directory).map_err(fail)?;
-        let taken = || fail(io::Error::other("another process is running the same restore"));
+        let taken = || fail(io::Error::other("another process is running the same restore; wait for it, or stop it"));
         let lock = lock_directory(&directory)?.ok_or_else(taken)?;
         let (count, lines) = match std::fs::read(directory.join(FINISHED)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),

@@ -120,7 +120,7 @@ fn guess_delimiter(first: &str, has_header: bool) -> io::Result<char> {
     match found[..] {
         [one] | [one @ '\t', ..] => Ok(one),
         _ if has_header => Ok(found.into_iter().max_by_key(|one| first.matches(*one).count()).unwrap_or(',')),
-        _ => Err(invalid("the first line does not show what separates the cells; name it with --delimiter")),
+        _ => Err(invalid("cannot detect the delimiter from the first line; name it with --delimiter")),
     }
 }
 

@@ -285,7 +285,7 @@ impl RowsWriter {
             self.copies.replace(copies);
             Ok(done)
         });
-        done.inspect_err(|failure| tracing::warn!(%failure, "a copy of the rows has failed")).ok()
+        done.inspect_err(|failure| tracing::warn!(%failure, "compaction failed; the old rows file stays in use")).ok()
     }
 
     /// Commits a transaction together with the keys that the copies must repeat, and repeats them.

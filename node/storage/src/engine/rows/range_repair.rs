@@ -28,7 +28,7 @@ impl RowsWriter {
             }
             RangeRepairTask::Refused(position) => vec![position.clone()],
             RangeRepairTask::Rebuild(entry) => {
-                tracing::error!(?partition, "an index has lost an entry, and is built again in this partition");
+                tracing::error!(?partition, "an index has lost an entry; rebuilding it in this partition");
                 self.change_rows(|_, tables| tables.discard_section(entry))?;
                 Vec::new()
             }

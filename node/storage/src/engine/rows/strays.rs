@@ -133,7 +133,11 @@ pub(super) fn remove_beside(
         if is_found {
             changes.note_unknown();
             let stray = cursor.remove_prev().map_err(failed)?.map(|(key, _)| key.value().escape_ascii().to_string());
-            tracing::error!(?kind, key = stray, "a damaged entry was removed from the rows file");
+            tracing::error!(
+                ?kind,
+                key = stray,
+                "a damaged entry was removed from the rows file (docs/runbooks/damaged-disk.md)"
+            );
             cursor.close().map_err(failed)?;
             return Ok(Some(StrayGap { before, after }));
         }

@@ -252,5 +252,5 @@ fn a_drained_node_refuses_clients_until_it_is_restarted() {
     servers.start_again(1);
     servers.until_held_by(&[0, 1, 2]);
     assert_eq!(servers.run(1, &["counter", "get", "app/a/n"]).ok().trim(), "2");
-    assert!(!servers.run(1, &["status"]).ok().contains("drains"));
+    assert!(!servers.run(1, &["status"]).ok().contains("is draining"));
 }

@@ -188,7 +188,7 @@ impl RowsFiles {
     /// Gives up a copy before its next chunk takes the reserve, because that would stop all writers. Returns whether it did.
     fn end_cramped_copy(&mut self) -> Result<bool, StoreFailure> {
         let Some(index) = self.copied().filter(|index| self.is_cramped(*index)) else { return Ok(false) };
-        tracing::warn!(file = self.files[index].name(), "the disk has too little free space for a copy of the rows");
+        tracing::warn!(file = self.files[index].name(), "compaction aborted: too little disk space; free some space");
         self.compactor.cramped_count = (self.compactor.cramped_count + 1).min(CRAMPED_COUNT_MAX);
         self.files[index].writer.copies.get_mut().clear();
         self.remove_copies().map(|()| true)

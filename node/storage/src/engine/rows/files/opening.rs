@@ -80,7 +80,7 @@ impl RowsFiles {
         if count > 0
             && let Err(failure) = guarded(|| self.resume_copies(count))
         {
-            tracing::warn!(%failure, "an interrupted compaction cannot go on");
+            tracing::warn!(%failure, "cannot resume an interrupted compaction; discarding its copy");
             COPY_FILES.iter().try_for_each(|name| self.directory.remove(name))?;
         }
         Ok(())
@@ -96,7 +96,7 @@ impl RowsFiles {
         let source = self.files.iter().find(is_source).ok_or_else(unusable)?;
         copies.iter_mut().try_for_each(|copy| copy.catch_up(&source.writer))?;
         source.writer.copies.replace(copies);
-        tracing::info!(file = source.name(), "an interrupted compaction goes on");
+        tracing::info!(file = source.name(), "resuming an interrupted compaction");
         Ok(())
     }
 

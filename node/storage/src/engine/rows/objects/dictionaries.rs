@@ -137,7 +137,11 @@ impl RowsWriter {
             return Ok(());
         }
         let sound = first.or(second);
-        tracing::warn!(keyspace = name.keyspace.0, restored = sound.is_some(), "a compression dictionary is damaged");
+        tracing::warn!(
+            keyspace = name.keyspace.0,
+            restored = sound.is_some(),
+            "a compression dictionary is damaged (docs/runbooks/damaged-disk.md)"
+        );
         self.commit(|transaction| {
             let mut table = transaction.open_table(DICTIONARIES).map_err(failed)?;
             table.remove(key.as_slice()).map_err(failed)?;

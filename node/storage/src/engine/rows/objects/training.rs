@@ -2,7 +2,7 @@
 //!
 //! Shape: a keyspace is due if it has no dictionary, or if the ratio of its new rows has worsened by a quarter. The
 //! samples are the rows just written, and then others of the keyspace. One half trains the dictionary, and the other
-//! half shows whether it is better. After each attempt in vain, the next one waits for twice as many written bytes.
+//! half shows whether it is better. After each failed attempt, the next one waits for twice as many written bytes.
 //! Units: plain bytes. Source: docs/design/storage.md#compression.
 //! Invariant: samples are read from the file, so a keyspace that waits for a dictionary holds none in memory.
 
