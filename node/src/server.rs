@@ -45,8 +45,11 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let mut config = settings.resolve()?;
     joining::fit(&mut config, is_auth_set).await?;
     if let Some(network) = config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
-        tracing::warn!(%network, "every client counts as a trusted proxy: it may send tokens in plain text, and choose its \
-             address; narrow `trusted_proxies`");
+        tracing::warn!(
+            %network,
+            "every client counts as a trusted proxy: it may send tokens in plain text, and choose its \
+             address; narrow `trusted_proxies`"
+        );
     }
     allow_all_open_files();
     let mut parent_gone = args.until_stdin_closes.then(stdin_closed);

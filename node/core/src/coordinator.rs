@@ -233,6 +233,9 @@ impl<T: Copy> Coordinator<T> {
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
         let is_outdated = sent.horizon != around.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
+        if let PeerResponse::Refused(reason) = &response {
+            tracing::debug!(node = %sent.to, %reason, "a replica refused a request");
+        }
         self.step(around, sent.op, out, |op, cx| op.on_response(cx, sent.to, request_id, response));
     }
 

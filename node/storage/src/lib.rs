@@ -389,6 +389,7 @@ impl Store {
             StoreDone::RangesRepaired(repaired) => self.repaired(*repaired, out, events),
             StoreDone::Repair(event) => self.pass_on(event, out, events),
             StoreDone::Flushed { replay_from, paused_at, written } => {
+                tracing::debug!(rows = written.rows, bytes = written.rows_bytes, "flushed rows of a memtable");
                 self.written.add(&written);
                 self.sweeper.rows_changed();
                 self.flushed(replay_from, paused_at, out);

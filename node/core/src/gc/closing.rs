@@ -42,10 +42,12 @@ impl Closing {
             return out.push(Effect::SearchLeftovers);
         }
         if view.own.has_hints && !Rule::HintsFirst.is_broken() {
+            tracing::debug!(day = day.0, "tombstone GC: waiting for hinted handoff");
             return;
         }
 
         if is_member {
+            tracing::debug!(day = day.0, "tombstone GC: closing a day");
             // After a change of the store or the layout, the earlier entry can win. The next day then replaces it.
             let own = news.members.entry(view.me).or_default();
             own.closed = own.closed.max(Some((day, view.own.incarnation, layout.id())));

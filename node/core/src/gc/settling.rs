@@ -54,12 +54,14 @@ impl Settling {
             if !std::mem::replace(&mut running.is_flushing, true) {
                 out.push(Effect::Flush);
             } else if view.own.is_flushed {
+                tracing::debug!(day = running.round.day.0, "tombstone GC: settled a day");
                 let (partitions, flushed) = (std::mem::take(&mut running.partitions), view.own.flushed.clone());
                 record.settled =
                     Some(Settlement { day: running.round.day, round: running.round.id, partitions, flushed });
                 self.running = None;
             }
         } else if running.request_at <= view.now {
+            tracing::debug!(peers = running.left.len(), "tombstone GC: waiting for anti-entropy");
             running.request_at = view.now + ANTI_ENTROPY_RETRY;
             out.push(Effect::AntiEntropy(running.left.clone()));
         }

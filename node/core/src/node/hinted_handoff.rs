@@ -334,7 +334,10 @@ impl Node {
                     self.deliver(cx, id, to, delivery_request(row, hint_for))
                 }
                 HandoffEffect::Lost { peer, partition } => {
-                    tracing::warn!(node = %peer, ?partition, "cannot list the writes that a node has missed; falling back to anti-entropy");
+                    tracing::warn!(
+                        node = %peer, ?partition,
+                        "cannot list the writes that a node has missed; falling back to anti-entropy"
+                    );
                     let partitions = BTreeSet::from([partition]);
                     self.notify_repair(cx, RepairInput::Lost { peer, partitions });
                 }

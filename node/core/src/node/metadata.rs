@@ -121,7 +121,10 @@ impl Node {
                     }
                 }
                 MetadataEffect::Distrust { node, error } => {
-                    tracing::error!(%node, %error, "ignored invalid cluster metadata from another node; check its version");
+                    tracing::error!(
+                        %node, %error,
+                        "ignored invalid cluster metadata from another node; check its version"
+                    );
                 }
             }
         }
@@ -130,6 +133,7 @@ impl Node {
     }
 
     fn persist(&mut self, version: u64, state: bytes::Bytes, out: &mut Vec<Effect>) {
+        tracing::debug!(version, bytes = state.len(), "storing cluster metadata");
         let persist_id = self.cells.persist(METADATA_BLOB, state.clone(), out);
         self.routing.metadata_calls.persisting = Some((persist_id, version, state));
     }

@@ -132,6 +132,7 @@ impl Node {
         if !matches!(why, Refusal::Overloaded { .. }) {
             cx.pass(PassedWork::Differs(peer.from));
         }
+        tracing::debug!(node = %peer.from, reason = %why, "refused a request of a peer");
         cx.out.push(peer.respond(PeerResponse::Refused(why)));
         false
     }

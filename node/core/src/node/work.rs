@@ -171,7 +171,10 @@ impl Node {
             }
             ReplicaEffect::Failed(failure) => {
                 let store = self.place(cell);
-                tracing::error!(%store, %failure, "storage failed: this store refuses requests until it is reopened; check the disk");
+                tracing::error!(
+                    %store, %failure,
+                    "storage failed: this store refuses requests until it is reopened; check the disk"
+                );
                 let me = self.config.node;
                 if !self.cells.any_serves() {
                     self.cluster.peers.alive.remove(&me);
@@ -200,7 +203,10 @@ impl Node {
                 self.notify_gc(cx, gc::Input::StoreReopened { cell });
             }
             ReplicaEffect::Damaged(keys) => {
-                tracing::error!(rows = keys.len(), first = ?keys.first(), "rows cannot be read; repairing them from other replicas (docs/runbooks/damaged-disk.md)");
+                tracing::error!(
+                    rows = keys.len(), first = ?keys.first(),
+                    "rows cannot be read; repairing them from other replicas (docs/runbooks/damaged-disk.md)"
+                );
                 // No other node has the damaged hints. What they contained is found when their targets are
                 // compared with other holders.
                 let keys = keys.into_iter().filter(|key| !is_hint_partition(key.partition())).collect();

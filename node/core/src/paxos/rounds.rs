@@ -97,6 +97,7 @@ impl<T> Proposer<T> {
             queue.promised = queue.promised.max(voted.vote.standing.promised);
             // A competing proposer has a later epoch. The remaining replicas may never respond.
             if !voted.vote.is_granted {
+                tracing::debug!(node = %from, partition = ?queue.partition, epoch = queue.promised.0, "Paxos conflict");
                 return self.retry(at, queue, Duration::ZERO);
             }
             poll.count(from, *voted);
@@ -331,6 +332,10 @@ impl<T> Proposer<T> {
 
         self.metrics.retries += 1;
         queue.failures_count += 1;
+        tracing::debug!(
+            partition = ?queue.partition, phase = ?poll.phase, failures = queue.failures_count,
+            "retrying a Paxos round"
+        );
         queue.failed_sponsor = Some(queue.sponsor);
         queue.reach = poll.reach(at.around);
         queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));

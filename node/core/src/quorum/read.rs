@@ -244,7 +244,10 @@ impl Read {
         for node in std::mem::take(&mut self.behind) {
             self.send_request(cx, node);
         }
-        cx.noted.hedges += u64::from(self.send_to_next(cx));
+        if self.send_to_next(cx) {
+            tracing::debug!(partition = ?self.partition, "a replica is slow; hedging the read");
+            cx.noted.hedges += 1;
+        }
         if !self.candidates.is_empty() {
             self.await_hedge(cx);
         }

@@ -197,29 +197,6 @@ impl Handoff {
         self.hints.bytes() == 0
     }
 
-    #[must_use]
-    pub fn metrics(&self, now: Instant) -> HandoffMetrics {
-        let (count, oldest) = self.pending_hints();
-        HandoffMetrics {
-            hints_pending: count,
-            hints_bytes: self.hints.bytes(),
-            hints_oldest_s: oldest.map_or(0, |oldest| now.since(oldest).as_secs()),
-            pending_handoffs: self.pending_handoffs.len() as u64,
-            ..self.metrics
-        }
-    }
-
-    /// Returns the number of hints that are not delivered yet, and when the oldest one was stored.
-    fn pending_hints(&self) -> (u64, Option<Instant>) {
-        let held = self.jobs.values().filter_map(|job| match &job.source {
-            JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
-            JobSource::Feed(_) => None,
-        });
-        held.fold(self.hints.pending(), |(count, oldest), (more, at)| {
-            (count + more, Some(oldest.map_or(at, |oldest| oldest.min(at))))
-        })
-    }
-
     /// Whether hints use more than half of their space.
     #[must_use]
     pub fn is_half_full(&self) -> bool {
@@ -371,12 +348,14 @@ impl Handoff {
         let reads_feed = self.reachable.contains(&target) && !prefers_hints;
         if let Some((partition, from)) = if reads_feed { self.pending_handoffs.begin(target) } else { None } {
             self.hints_next.insert(target);
+            tracing::debug!(node = %target, ?partition, "handing off missed writes");
             let source = JobSource::Feed(FeedStretch::after(from));
             self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
         } else if let Some((_, partition)) = self.hints.first(target)
             && let Some(held) = self.hints.take((target, partition))
         {
+            tracing::debug!(node = %target, ?partition, "handing off hints");
             let source = JobSource::Hints { held, through: None, next: None };
             self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadHints { job: id, target, partition, after: None });
@@ -447,6 +426,7 @@ impl Handoff {
         if let JobSource::Hints { held, .. } = source {
             self.hints.put_back(now, (target, partition), held);
         }
+        tracing::debug!(node = %target, ?partition, "hinted handoff failed; retrying later");
         self.rest.insert(target, now + RETRY);
     }
 

@@ -75,7 +75,10 @@ impl Scrub {
             self.open = Some((step.partition, now + VERIFY_MAX));
             return Some(step);
         } else if is_lost {
-            tracing::warn!(partition = ?self.last, "the scrub timed out, and skips the rest of a partition; check the disk");
+            tracing::warn!(
+                partition = ?self.last,
+                "the scrub timed out, and skips the rest of a partition; check the disk"
+            );
         }
         if self.open.is_some() || self.next_at().is_none_or(|at| now < at) {
             return None;

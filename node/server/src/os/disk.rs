@@ -243,7 +243,10 @@ fn writable(path: &Path) -> io::Result<File> {
 fn own(path: &Path) -> io::Result<()> {
     private_files::make_directory(path)?;
     if let Err(error) = private_files::close_directory(path) {
-        info!(directory = %path.display(), %error, "cannot restrict permissions: other users can list this directory, but not read its files");
+        info!(
+            directory = %path.display(), %error,
+            "cannot restrict permissions: other users can list this directory, but not read its files"
+        );
     }
     Ok(())
 }

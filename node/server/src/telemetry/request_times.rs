@@ -95,6 +95,12 @@ impl Meter {
             let connection = of.0.0;
             let request = of.1.0;
             let took_us = took.as_micros() as u64;
+            if let Err(error) = result {
+                debug!(
+                    request = id.as_deref(), connection, number = request, operation, outcome, %error,
+                    "request failed"
+                );
+            }
             debug!(
                 target: "requests",
                 request = id.as_deref(), connection, number = request, operation, outcome, took_us, "responded"

@@ -151,8 +151,11 @@ impl<T: Copy> DirectoryCheck<T> {
                 self.confirmation = None;
                 let count = u8::try_from(view.all_cells().len()).unwrap_or(u8::MAX);
                 let stores: Vec<String> = used.iter().map(|&cell| CellPlace { cell, count }.to_string()).collect();
-                tracing::error!(?stores, witness = %from, "this data directory is an older copy, and lacks acknowledged writes; \
-                     resyncing from other replicas");
+                tracing::error!(
+                    ?stores, witness = %from,
+                    "this data directory is an older copy, and lacks acknowledged writes; \
+                     resyncing from other replicas"
+                );
                 out.push(Effect::Renew(used));
             }
         }

@@ -35,6 +35,7 @@ impl Read {
                 // If a later response changes the merged object, the replica gets only the difference.
                 *shown = digest;
                 let place = self.place.clone();
+                tracing::debug!(%node, partition = ?self.partition, bytes = delta.len(), "sending a read repair");
                 cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
             }
         }

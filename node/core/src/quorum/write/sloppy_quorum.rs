@@ -62,6 +62,7 @@ impl Fallbacks {
         }
         while let Some(fallback) = self.fallbacks.pop_front() {
             if is_available(fallback) {
+                tracing::debug!(%primary, %fallback, "sending a hint to a fallback");
                 self.chosen.insert(fallback, primary);
                 return Some(fallback);
             }

@@ -101,6 +101,7 @@ impl Validators {
     /// Stops waiting for the current replica, which was too slow.
     pub(crate) fn pass_by(&mut self) {
         if let Some(slow) = self.at.take() {
+            tracing::debug!(node = %slow, "the validating replica is slow; hedging the write");
             self.passed.insert(slow);
         }
     }

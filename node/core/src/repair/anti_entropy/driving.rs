@@ -41,6 +41,7 @@ impl Repair {
             && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
         {
             self.exchanges_count += 1;
+            tracing::debug!(peer = %node, exchange = self.exchanges_count, "anti-entropy exchange started");
             let plan = self.plan(node, partitions);
             self.exchanges.insert(node, Exchange::new(self.exchanges_count, plan));
         }
@@ -158,6 +159,7 @@ impl Repair {
         let id = ExchangeId { peer, number: exchange.number };
         let (verdicts, released) = (std::mem::take(&mut exchange.verdicts), std::mem::take(&mut exchange.released));
         if exchange.is_over() {
+            tracing::debug!(%peer, exchange = id.number, "anti-entropy exchange ended");
             self.exchanges.remove(&peer);
             self.metrics.exchanges_count += 1;
         }
@@ -168,7 +170,7 @@ impl Repair {
             } else if verdict == PartitionVerdict::HandedOver {
                 out.push(RepairEffect::HandedOver { partition, with: peer });
             } else if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = &verdict {
-                tracing::trace!(?partition, %peer, ?failure, "a walk has failed");
+                tracing::debug!(?partition, %peer, ?failure, "anti-entropy of a partition failed");
             }
             let is_pulled = verdict.is_pulled();
             if self.schedule.record_verdict(self.now, id, partition, verdict) {

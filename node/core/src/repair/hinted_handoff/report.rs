@@ -6,9 +6,33 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
+use super::effect::HandoffMetrics;
 use super::{Handoff, JobSource};
 
 impl Handoff {
+    #[must_use]
+    pub fn metrics(&self, now: Instant) -> HandoffMetrics {
+        let (count, oldest) = self.pending_hints();
+        HandoffMetrics {
+            hints_pending: count,
+            hints_bytes: self.hints.bytes(),
+            hints_oldest_s: oldest.map_or(0, |oldest| now.since(oldest).as_secs()),
+            pending_handoffs: self.pending_handoffs.len() as u64,
+            ..self.metrics
+        }
+    }
+
+    /// Returns the number of hints that are not delivered yet, and when the oldest one was stored.
+    fn pending_hints(&self) -> (u64, Option<Instant>) {
+        let held = self.jobs.values().filter_map(|job| match &job.source {
+            JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
+            JobSource::Feed(_) => None,
+        });
+        held.fold(self.hints.pending(), |(count, oldest), (more, at)| {
+            (count + more, Some(oldest.map_or(at, |oldest| oldest.min(at))))
+        })
+    }
+
     /// Returns what each target may not have yet, ordered by node.
     #[must_use]
     pub fn undelivered(&self, now: Instant) -> Vec<HandoffBacklog> {

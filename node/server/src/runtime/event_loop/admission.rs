@@ -216,6 +216,7 @@ impl EventLoop<'_> {
         if self.connections.remove_peer(node) {
             self.node.gather();
             if self.common.links.remove(node, self.node.id()) {
+                debug!(%node, "peer disconnected");
                 self.order(LoopOrder::Unlink(node));
                 self.node.handle(Input::PeerDown { node });
             }

@@ -48,7 +48,10 @@ async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Recei
         if let Err(error) = &result
             && is_well
         {
-            warn!(%collector, %error, count, "cannot export traces; dropping them until the collector at `otlp_endpoint` accepts them");
+            warn!(
+                %collector, %error, count,
+                "cannot export traces; dropping them until the collector at `otlp_endpoint` accepts them"
+            );
         }
         is_well = result.is_ok();
     }
