@@ -307,7 +307,8 @@ def encode_json(value: Any) -> bytes:
     """Returns a value as JSON. Raises `value` if it has no such form."""
     try:
         text = json.dumps(_checked(value), ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-        return re.sub(f'"{_MARK}(.+?)"', r"\1", text).encode()
+        # A lone surrogate has no UTF-8, and its escape is the same in Python and JSON.
+        return re.sub(f'"{_MARK}(.+?)"', r"\1", text).encode(errors="backslashreplace")
     except (TypeError, ValueError, RecursionError) as error:
         raise ShoalError("value", f"the value is not JSON: {error}") from error
 
