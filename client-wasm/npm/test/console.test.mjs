@@ -130,6 +130,13 @@ test('a link with backslashes or a second # opens the key that the page names', 
   }
 });
 
+test('the sibling of a field that reads show is marked, and a merge begins with it', async (t) => {
+  for (const put of ['older', 'newer']) await batch([{ at: 'app/seeds/tomato', path: ['row'], put }]);
+  const page = await tab(t, 'data/app/seeds/tomato');
+  assert.match(await page.locator('.sibling', { hasText: 'shown by reads' }).textContent(), /newer/);
+  assert.equal(await page.inputValue('textarea'), '"newer"');
+});
+
 test('siblings that differ in thousands of fields are merged without a table', async (t) => {
   for (const sibling of ['a', 'b']) {
     const fields = Array.from({ length: 600 }, (_, at) => [`${sibling}${at}`, at]);

@@ -99,25 +99,29 @@ function editor({ contentType, expiresAt }, text, key, path, ...buttons) {
 
 function siblings(values, key, path) {
   const keep = (value) => button('Keep this one', () => key.attempt(() => key.put(value, path), 'Merged.'), { class: 'quiet' });
-  const cards = values.map((value, at) => make('div', { class: 'sibling stack' }, make('h3', {}, `Sibling ${at + 1}`), plain(value), keep(value)));
+  // A document shows the last sibling of a field.
+  const shown = path.length > 0 ? values.at(-1) : undefined;
+  const title = (value, at) => `Sibling ${at + 1}${value === shown ? ' (shown by reads)' : ''}`;
+  const cards = values.map((value, at) => make('div', { class: 'sibling stack' }, make('h3', {}, title(value, at)), plain(value), keep(value)));
   const isAlike = values.every((value) => value.contentType === values[0].contentType && textOf(value) !== undefined);
   return [
     remark('These values were written without seeing each other. Keep one or merge them; either replaces all that are shown here.'),
     make('div', { class: 'siblings' }, cards),
-    isAlike && [make('h3', {}, 'Merge'), merger(values, key, path)],
+    isAlike && [make('h3', {}, 'Merge'), merger(values, key, path, shown)],
   ];
 }
 
-// Returns an editor for the merged value. If all siblings are objects, a table chooses each field in which they differ.
-function merger(values, key, path) {
+// Returns an editor for the merged value, which begins as `start`. If all siblings are objects, a table chooses each field in which they differ.
+function merger(values, key, path, start = values[0]) {
   const expiresAt = values.every((value) => value.expiresAt) && Math.max(...values.map((value) => value.expiresAt));
   const editing = (text) => editor({ ...values[0], expiresAt }, text, key, path);
   const objects = values.map((value) => value.json && parse(value.json).members);
-  if (!objects.every(Boolean)) return editing(textOf(values[0]));
+  if (!objects.every(Boolean)) return editing(textOf(start));
 
   const names = [...new Set(objects.flatMap((object) => [...object.keys()]))];
   const sources = (name) => objects.map((object) => object.get(name)?.source);
-  const chosen = new Map(names.map((name) => [name, sources(name).find(Boolean)]));
+  const preferred = (all) => (all[values.indexOf(start)] ? values.indexOf(start) : all.findIndex(Boolean));
+  const chosen = new Map(names.map((name) => [name, sources(name)[preferred(sources(name))]]));
   const merged = () => pretty(`{${[...chosen].filter(([, source]) => source).map(([name, source]) => `${JSON.stringify(name)}:${source}`)}}`);
   const result = editing(merged());
 
@@ -126,7 +130,7 @@ function merger(values, key, path) {
       chosen.set(name, source);
       result.querySelector('textarea').value = merged();
     };
-    const radio = make('input', { type: 'radio', name: JSON.stringify([...path, name]), checked: at === all.findIndex(Boolean), change });
+    const radio = make('input', { type: 'radio', name: JSON.stringify([...path, name]), checked: at === preferred(all), change });
     return make('label', {}, radio, source ? make('code', {}, short(source, 200)) : faint('absent'));
   };
   const differing = names.filter((name) => new Set(sources(name)).size > 1);
