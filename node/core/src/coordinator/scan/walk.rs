@@ -68,6 +68,8 @@ struct Progress {
     exempt_bytes: usize,
     unmerged_bytes: usize,
     lacks_wild_keys: bool,
+    /// How many replicas are left of a list that cannot reach its quorum, and how many it needs.
+    shortage: Option<(u8, u8)>,
     has_ended: bool,
 }
 
@@ -138,6 +140,7 @@ impl ListWalk {
         while let Some(at) = self.agenda.changed.pop() {
             let list = &mut self.lists[at];
             if !list.recruit(around) {
+                self.progress.shortage = Some(list.reach(|_| true));
                 return Err(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
             }
             if list.settle() {
@@ -312,11 +315,11 @@ impl ListWalk {
         self.progress.unmerged_bytes
     }
 
-    /// Returns the error that describes the list with the fewest responses, or else a read without any.
+    /// Returns the error that describes the list that has too few replicas or the fewest responses, or else a read without any.
     pub(super) fn unavailable(&self) -> RequestError {
         let lacking =
             self.lists.iter().map(|list| list.reach(Feed::is_ready)).filter(|(replied, needed)| replied < needed);
-        let (replied, needed) = lacking.min().unwrap_or((0, 1));
+        let (replied, needed) = self.progress.shortage.or(lacking.min()).unwrap_or((0, 1));
         RequestError::Unavailable { replied, needed }
     }
 

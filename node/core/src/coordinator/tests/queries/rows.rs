@@ -9,7 +9,10 @@ fn a_query_without_a_quorum_is_unavailable_unless_it_asks_for_fewer_replies() {
     cluster.scene.alive.retain(|node| node.0 == 1);
     for json in ["{}", r#"{"count":true}"#, r#"{"order":"date"}"#, r#"{"order":"customer"}"#] {
         for mut query in [find(json), across(json)] {
-            assert!(matches!(cluster.page(&query), Err(RequestError::Unavailable { needed: 2, .. })), "{query:?}");
+            assert!(
+                matches!(cluster.page(&query), Err(RequestError::Unavailable { replied: 1, needed: 2 })),
+                "{query:?}"
+            );
             query.scan.r = Some(1);
             assert_eq!(cluster.page(&query).unwrap().count, 3, "{query:?}");
         }
