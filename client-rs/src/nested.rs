@@ -66,7 +66,7 @@ pub fn only(mut views: Vec<View>, wanted: TypeTag) -> Result<Option<View>, Error
     let Some(view) = views.pop() else { return Ok(None) };
     match tag(&view) {
         Some(found) if found == wanted => Ok(Some(view)),
-        Some(found) => Err(RequestError::WrongType { found, wanted }.into()),
+        Some(found) => Err(RequestError::WrongType { found, wanted, field: Vec::new() }.into()),
         None => Ok(None),
     }
 }

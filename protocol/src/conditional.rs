@@ -357,7 +357,7 @@ impl Change {
             if value.bytes.len() > VERSIONED_BYTES_MAX {
                 return limit("consistent_value", value.bytes.len(), VERSIONED_BYTES_MAX);
             } else if let Some(depth) = value.excess_depth() {
-                return limit("depth", depth, JSON_DEPTH_MAX);
+                return limit("json_depth", depth, JSON_DEPTH_MAX);
             } else if value.expires_at.is_some() {
                 return bad("a value in a consistent keyspace cannot expire; use a lease");
             }

@@ -15,7 +15,7 @@ use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
 use crate::conditional::IdempotencyKey;
 use crate::id::{CredentialId, KeyspaceId};
-use crate::object::{CROWDED_GAPS_MAX, TypeTag, ValidationError};
+use crate::object::{CROWDED_GAPS_MAX, JSON_DEPTH_MAX, Path, TypeTag, ValidationError};
 use crate::time::Hlc;
 
 /// Why a request failed.
@@ -47,17 +47,19 @@ pub enum RequestError {
         name: KeyspaceName,
     },
     /// The key has content of another type. Nothing changed. Delete it, or use that type.
-    #[error("the key holds a {found:?}, not a {wanted:?}")]
+    #[error("{}", explain_type(.field, .found, .wanted))]
     WrongType {
         /// The existing type of the key or map field.
         found: TypeTag,
         /// The type that the operation needs.
         wanted: TypeTag,
+        /// The path of the map field; empty for the key.
+        field: Path,
     },
     /// A limit of docs/design/data-model.md#limits. Nothing changed; operations that shrink are accepted.
     #[error("limit `{limit}` exceeded: {actual}{}, the maximum is {max}{}", limit_words(.limit).0, limit_words(.limit).1)]
     Limit {
-        /// Name of the limit: `value`, `siblings`, `depth`, `object`, `actors`, `ranges`, `collection`,
+        /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`, `ranges`, `collection`,
         /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`,
         /// `consistent_value`, `watches`.
         limit: String,
@@ -275,7 +277,8 @@ impl From<ValidationError> for RequestError {
             max: max as u64,
         };
         match error {
-            ValidationError::WrongType { live, wanted } => Self::WrongType { found: live, wanted },
+            ValidationError::WrongType { live, wanted, field } => Self::WrongType { found: live, wanted, field },
+            ValidationError::JsonTooDeep { depth } => limit("json_depth", depth, JSON_DEPTH_MAX),
             ValidationError::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
             ValidationError::TooManySiblings { count, count_max } => limit("siblings", count, count_max),
             ValidationError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
@@ -420,6 +423,7 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
         "value" => (" bytes", " (setting `value_bytes_max`)"),
         "object" => (" bytes", " (setting `object_bytes_max`)"),
         "depth" => (" levels of maps", " (setting `map_depth_max`)"),
+        "json_depth" => (" levels of arrays and objects", ""),
         "actors" => (" sessions", " (setting `session_actors_max`)"),
         "siblings" => (
             " concurrent values",
@@ -432,6 +436,22 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
         "ttl_max" => (" seconds", ""),
         _ => ("", ""),
     }
+}
+
+/// Describes `wrong_type`; for a field, in the terms of JSON.
+pub(crate) fn explain_type(field: &[String], found: &TypeTag, wanted: &TypeTag) -> String {
+    let Some((first, rest)) = field.split_first() else {
+        return format!("the key holds a {found:?}, not a {wanted:?}");
+    };
+    let field = rest.iter().fold(first.clone(), |above, name| above + "." + name);
+    let wanted = match wanted {
+        TypeTag::Counter => "a signed 64-bit integer without a decimal point or exponent",
+        TypeTag::Set => "an array of only strings and signed 64-bit integers",
+        TypeTag::Map => "an object",
+        TypeTag::Flag => "a flag",
+        TypeTag::Register => "a register",
+    };
+    format!("field `{field}` is not {wanted}; replace or remove it first")
 }
 
 fn explain_grant(grant: &str) -> String {

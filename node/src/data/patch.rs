@@ -6,7 +6,6 @@ use serde_json::value::RawValue;
 use shoal_client::{Client, Element, Error, Patch};
 use shoal_protocol::address::Address;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::TypeTag;
 
 use super::conditional::{ConditionArgs, print_version};
 use super::filter::FilterArgs;
@@ -87,20 +86,15 @@ impl Args {
     }
 }
 
-/// Describes `wrong_type` in the terms of JSON.
+/// Adds the remedy to `wrong_type`.
 fn explained(error: Error) -> Failure {
-    let Error::Request(RequestError::WrongType { wanted, .. }) = &error else { return error.into() };
-    let look = "`shoal get` shows the fields; a merge patch replaces one of any type";
-    let (message, hint) = match wanted {
-        TypeTag::Counter => ("a field of the patch is not a whole number", look),
-        TypeTag::Set => ("a field of the patch is not an array of texts and integers, of at most 64 KiB", look),
-        TypeTag::Register | TypeTag::Flag => ("a field of the patch holds another type", look),
-        TypeTag::Map => (
-            "the key is not a document, or a field on a path of the patch is not an object",
-            "a path cannot lead into an array; `shoal put --document` creates or replaces a whole document",
-        ),
-    };
-    Failure::from(error).reworded(message).hint(hint)
+    let Error::Request(RequestError::WrongType { field, .. }) = &error else { return error.into() };
+    if field.is_empty() {
+        let failure = Failure::from(error).reworded("the key is not a document");
+        failure.hint("`shoal put --document` creates or replaces a whole document")
+    } else {
+        Failure::from(error).hint("`shoal get` shows the fields; a merge patch replaces one of any type")
+    }
 }
 
 fn addition(text: &str) -> Result<(String, i64), &'static str> {
@@ -116,12 +110,15 @@ fn element(text: &str) -> Result<(String, Element), &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::object::TypeTag;
+
     use super::*;
 
     #[test]
     fn a_refused_addition_blames_the_field() {
-        let error = RequestError::WrongType { found: TypeTag::Register, wanted: TypeTag::Counter };
+        let error =
+            RequestError::WrongType { found: TypeTag::Register, wanted: TypeTag::Counter, field: vec!["n".into()] };
         let text = explained(error.into()).to_string();
-        assert!(text.starts_with("error[wrong_type]: a field of the patch is not a whole number"), "{text}");
+        assert!(text.starts_with("error[wrong_type]: field `n` is not a signed 64-bit integer"), "{text}");
     }
 }

@@ -56,9 +56,6 @@ pub enum BindError {
     /// A total of a counter would exceed 64 bits.
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
-    /// An operation removes an element from an array that cannot be the base of a set.
-    #[error("only an array of texts and integers can be changed as a set")]
-    NotASet,
     /// A path of a patch leads into a JSON object that was written as one value. Its other members would be lost.
     #[error(
         "a field on the path holds an object as one value; replace or remove that field, or put the whole document"
@@ -237,7 +234,7 @@ impl<'a> Binding<'a> {
                 self.path.push(field.clone());
                 let absent = Body::default();
                 let here = here.map.get(field).unwrap_or(&absent);
-                let inner = self.change_other_layer(operation, here)?.joined(self.at(operation, here)?);
+                let inner = self.change_other_layer(operation, here).joined(self.at(operation, here)?);
                 Ok(Body::of_field(field.clone(), inner))
             }
             Operation::MapRemove { field } => {

@@ -50,7 +50,7 @@ impl Object {
             return if operation.needs_document(conflict) { Err(RequestError::NoDocument) } else { Ok(()) };
         }
         let found = self.live_types().last().filter(|found| *found != TypeTag::Map && operation.changes_fields());
-        found.map_or(Ok(()), |found| Err(RequestError::WrongType { found, wanted: TypeTag::Map }))
+        found.map_or(Ok(()), |found| Err(RequestError::WrongType { found, wanted: TypeTag::Map, field: Vec::new() }))
     }
 
     /// Returns the lifetime of the marker; `None` if no marker is live at `wall`.

@@ -17,6 +17,7 @@ use std::cell::Cell;
 use serde::{Deserialize, Serialize};
 
 use crate::causality::{Context, Dot};
+use crate::error::explain_type;
 use crate::id::Actor;
 use crate::object::base::BASES_BYTES_MAX;
 use crate::object::body::Body;
@@ -24,7 +25,7 @@ use crate::object::counter::CELL_WEIGHT;
 use crate::object::gone::Part;
 use crate::object::join::DotStore;
 use crate::object::value::JSON_DEPTH_MAX;
-use crate::object::{CONTEXT_RANGE_WEIGHT, DEPTH_MAX, Object, TypeTag};
+use crate::object::{CONTEXT_RANGE_WEIGHT, DEPTH_MAX, Object, Path, TypeTag};
 use crate::time::WallTime;
 
 /// The limits for operations of clients.
@@ -75,16 +76,18 @@ impl Limits {
 
 /// Why an operation was not accepted. Nothing changed. An object over a limit can still be read, and accepts
 /// operations that make it smaller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ValidationError {
     /// The place has live content of another type. Delete that first.
-    #[error("wrong type: this is a {live}, not a {wanted}")]
+    #[error("{}", explain_type(.field, .live, .wanted))]
     WrongType {
         /// The type that is there.
         live: TypeTag,
         /// The type of the operation.
         wanted: TypeTag,
+        /// The path of the map field; empty for the key.
+        field: Path,
     },
     /// A value, set element or field name is too large.
     #[error("value of {bytes} bytes; the limit is {bytes_max}")]
@@ -102,7 +105,13 @@ pub enum ValidationError {
         /// The limit.
         count_max: usize,
     },
-    /// Maps, or the lists and objects of a JSON value, would be nested too deeply.
+    /// The arrays and objects of a JSON value are nested too deeply.
+    #[error("JSON nested {depth} levels deep; the limit is {JSON_DEPTH_MAX}")]
+    JsonTooDeep {
+        /// Number of levels.
+        depth: usize,
+    },
+    /// Maps would be nested too deeply.
     #[error("nested {depth} levels deep; the limit is {depth_max}")]
     TooDeep {
         /// Number of levels.
@@ -356,6 +365,7 @@ impl<'a> Validation<'a> {
             self.check_type(wanted, current, delta, path)?;
         }
 
+        self.check_removals(current, delta, path)?;
         self.values(delta)?;
         self.siblings(current, delta, path)?;
         self.check_edited_siblings(current, delta, path)?;
@@ -406,7 +416,7 @@ impl<'a> Validation<'a> {
         let Body { register, flag: _, set, marks, counter: _, map: _ } = delta;
         register.iter().try_for_each(|(_, entry)| {
             self.bytes(entry.value.bytes.len())?;
-            let too_deep = |depth| Err(ValidationError::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
+            let too_deep = |depth| Err(ValidationError::JsonTooDeep { depth });
             entry.value.excess_depth().map_or(Ok(()), too_deep)
         })?;
         set.iter().chain(marks.iter()).try_for_each(|(element, _)| self.bytes(element.bytes_count()))
@@ -556,7 +566,8 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         let add_in_field = field(Operation::CounterAdd { by: 1 });
         let set = state(&[element(1)]);
-        let wrong = Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter });
+        let wrong =
+            Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter, field: Path::new() });
         assert_eq!(check(&set, &add), wrong);
         assert_eq!(check(&state(&[field(element(1))]), &add_in_field), wrong);
         assert!(check(&set, &add_in_field).is_err());
@@ -630,7 +641,7 @@ mod tests {
         assert_eq!(check(&Object::default(), &nested(9)), Err(ValidationError::TooDeep { depth: 9, depth_max: 8 }));
         let list = |depth: usize| sibling(&["[".repeat(depth), "]".repeat(depth)].concat());
         assert_eq!(check(&Object::default(), &field(list(128))), Ok(()));
-        let refused = Err(ValidationError::TooDeep { depth: 129, depth_max: 128 });
+        let refused = Err(ValidationError::JsonTooDeep { depth: 129 });
         assert_eq!(check(&Object::default(), &list(129)), refused);
         assert_eq!(check(&Object::default(), &field(list(129))), refused);
     }

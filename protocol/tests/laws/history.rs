@@ -87,7 +87,7 @@ pub(crate) fn run(steps: &[Step]) -> History {
                 let hlc = Hlc((at as u64 * 7) % 40);
                 let observed = state.clone();
                 let delta = match bind(operation, &Mint { dot, prev, hlc, total: None }, state) {
-                    Err(BindError::InsideValue | BindError::NotASet) => continue,
+                    Err(BindError::InsideValue) => continue,
                     bound => bound.expect("it binds"),
                 };
                 last[*minter] = dot.n;

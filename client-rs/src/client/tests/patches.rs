@@ -5,7 +5,8 @@ use shoal_protocol::object::{Patch, TypeTag, Value};
 use super::*;
 use crate::client::Key;
 
-const WRONG_TYPE: RequestError = RequestError::WrongType { found: TypeTag::Flag, wanted: TypeTag::Register };
+const WRONG_TYPE: RequestError =
+    RequestError::WrongType { found: TypeTag::Flag, wanted: TypeTag::Register, field: Vec::new() };
 
 fn vote() -> Operation {
     let voter = (vec!["last".into()], Operation::Put { value: Value::json("true") });

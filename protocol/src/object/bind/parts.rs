@@ -30,7 +30,7 @@ impl Binding<'_> {
     }
 
     /// Lets a single write into a field replace the edits there, and a reset the written value. Returns the floors for that.
-    pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
+    pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Body {
         if let Operation::Put { value } | Operation::Replace { value } = operation {
             // A plain counter or set stays, and validation refuses a value of another type.
             let has_value = self.latest_seen(here).is_some();
@@ -39,7 +39,7 @@ impl Binding<'_> {
                 self.remove_element_edits(operation, here);
             }
             if replaces(TypeTag::Counter) {
-                return Ok(Body { counter: here.counter.floors(), ..Body::default() });
+                return Body { counter: here.counter.floors(), ..Body::default() };
             }
         } else if matches!(operation, Operation::AddSibling { .. })
             && (here.has_element_edits() || here.counter.is_live())
@@ -48,16 +48,14 @@ impl Binding<'_> {
             // Edits that have expired would apply to the new value.
             let (dots, counter) = here.edits_before(cutoff);
             self.replace(Part::Type(TypeTag::Set), &dots.collect());
-            return Ok(Body { counter, ..Body::default() });
-        } else if matches!(operation, Operation::SetRemove { .. }) {
-            self.check_array(here)?;
+            return Body { counter, ..Body::default() };
         } else if matches!(operation, Operation::SetClear | Operation::CounterReset)
             && let Some((value, tag)) = self.latest_seen(here).zip(operation.type_tag())
             && value.is_base_of(tag, &mut self.base_bytes_left)
         {
             self.remove(Part::Type(TypeTag::Register));
         }
-        Ok(Body::default())
+        Body::default()
     }
 
     /// Binds parts whose paths lead through the current place.
@@ -104,9 +102,6 @@ impl Binding<'_> {
             None => Body::default(),
         };
 
-        if !clears && parts.iter().any(|(_, part)| matches!(part, Operation::SetRemove { .. })) {
-            self.check_array(here)?;
-        }
         for (_, operation) in parts {
             body = body.joined(self.at(operation, here)?);
             self.mint.dot.n = self.mint.dot.n.saturating_add(1);
@@ -145,18 +140,6 @@ impl Binding<'_> {
         let is_array = write.value().and_then(Value::resembled_type) == Some(TypeTag::Set);
         if is_array || !here.covered_of_type(TypeTag::Set, self.seen).is_empty() {
             self.remove(Part::Type(TypeTag::Set));
-        }
-    }
-
-    /// Checks that the field has no array from which marks can remove nothing.
-    fn check_array(&mut self, here: &Body) -> Result<(), BindError> {
-        let is_array =
-            |value: &&Value| value.resembled_type() == Some(TypeTag::Set) && !value.is_expired(self.mint.hlc.wall());
-        let array = self.latest_seen(here).filter(is_array);
-        if array.is_none_or(|array| array.is_base_of(TypeTag::Set, &mut self.base_bytes_left)) {
-            Ok(())
-        } else {
-            Err(BindError::NotASet)
         }
     }
 

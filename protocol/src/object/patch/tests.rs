@@ -229,9 +229,25 @@ fn a_number_or_an_array_that_cannot_be_a_base_is_not_lost() {
     {
         assert!(matches!(applied(&base, &delta(2, &patch(refused), &base)), Err(ValidationError::WrongType { .. })));
     }
-    assert_eq!(try_bind(2, &patch(&[("s", remove(1))]), &base), Err(BindError::NotASet));
     let edited = concurrently(&base, &[patch(&[("x", remove(1)), ("y", insert(2)), ("y", remove(1))])]);
     assert_eq!(shown(&edited, Conflict::Lww), "{n:1.5 s:[{}] x:[] y:[2]}");
+}
+
+#[test]
+fn a_refused_edit_names_its_field_and_what_can_be_edited() {
+    for (json, edit, expected) in [
+        ("9223372036854775808", add(1), "a signed 64-bit integer"),
+        ("10.0", add(1), "a signed 64-bit integer without a decimal point"),
+        (r#"["a",null]"#, insert(1), "an array of only strings"),
+        (r#"[1,"1",1.0]"#, remove(1), "an array of only strings"),
+    ] {
+        let base = state(&[whole(&[("m.f", put(json))])]);
+        for edit in [patch(&[("m.f", edit.clone())]), update("m", update("f", edit))] {
+            let error = RequestError::from(applied(&base, &delta(2, &edit, &base)).unwrap_err());
+            assert_eq!(error.code(), "wrong_type");
+            assert!(error.to_string().starts_with(&format!("field `m.f` is not {expected}")), "{error}");
+        }
+    }
 }
 
 #[test]

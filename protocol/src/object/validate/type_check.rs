@@ -37,9 +37,19 @@ impl Validation<'_> {
                         self.outlives(wanted, current, &Body::default(), path)
                     }
             };
-            return if is_accepted { Ok(()) } else { Err(ValidationError::WrongType { live, wanted }) };
+            return if is_accepted { Ok(()) } else { Err(wrong_type(live, wanted, path)) };
         }
         Ok(())
+    }
+
+    /// Checks that the delta removes no element from an array that marks cannot change.
+    pub(super) fn check_removals(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), ValidationError> {
+        let is_refused = self.has_unseen(&delta.marks)
+            && shown_entries(current, Conflict::Siblings, self.wall)
+                .any(|entry| entry.value.resembled_type() == Some(TypeTag::Set))
+            && !self.has_base(current, TypeTag::Set)
+            && self.outlives(TypeTag::Register, current, delta, path);
+        if is_refused { Err(wrong_type(TypeTag::Register, TypeTag::Set, path)) } else { Ok(()) }
     }
 
     /// Checks the size of what a read shows of a field with siblings, each of which repeats the added elements.
@@ -96,6 +106,10 @@ impl Validation<'_> {
         self.base_bytes_left.set(left);
         has_one
     }
+}
+
+fn wrong_type(live: TypeTag, wanted: TypeTag, path: &[&String]) -> ValidationError {
+    ValidationError::WrongType { live, wanted, field: path.iter().copied().cloned().collect() }
 }
 
 /// Most expired values and marks that are passed over in search of live content of another type. If there are more, none is
