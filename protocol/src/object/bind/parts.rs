@@ -117,7 +117,7 @@ impl Binding<'_> {
         let mut seen = here.register.iter().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_emptied());
         if seen.next().is_some_and(|(_, entry)| entry.value.is_placeholder())
             && seen.all(|(_, entry)| entry.value.is_placeholder())
-            && parts.iter().any(|(_, part)| part.brings_content())
+            && parts.iter().any(|(_, part)| part.brings_content() && part.counter_by() != Some(0))
         {
             self.remove(Part::Type(TypeTag::Register));
         }

@@ -152,6 +152,9 @@ fn counters_sets_and_flags_replace_only_placeholders_on_their_path() {
         assert!(matches!(applied(&base, &delta(2, &patch(&[part]), &base)), Err(ValidationError::WrongType { .. })));
     }
     let after = |some: &[(&str, Operation)]| shown(&concurrently(&base, &[patch(some)]), Conflict::Lww);
+    for zero in ["e", "e.q", "n", "n.q"] {
+        assert_eq!(after(&[(zero, add(0))]), shown(&base, Conflict::Lww));
+    }
     for removal in [remove(1), SetClear, CounterReset, Operation::Disable] {
         assert_eq!(after(&[("e.q", removal.clone()), ("it.q", removal)]), shown(&base, Conflict::Lww));
     }
