@@ -72,7 +72,7 @@ class Operation:
 
     @staticmethod
     def counter_reset() -> Operation:
-        """Takes away all additions that the replica has, also with `after`."""
+        """Takes away all additions that the replica has, or with `after` those that were read."""
         return Operation({"counter_reset": True})
 
     @staticmethod
@@ -102,7 +102,7 @@ class Operation:
     def after(self, read: Entry | Document) -> Operation:
         """Returns the operation that replaces or removes only what `read` has seen, and keeps its lifetime.
 
-        It raises `counter_changed` if it would remove a counter that may have changed since; read again, or subtract. In an expiring
+        It raises `counter_changed` if it cannot tell which additions `read` has seen; read again, or subtract. In an expiring
         keyspace, a delete also hides the values that were written before it.
         """
         # To a node, a removal with the context `none` means all content.

@@ -60,7 +60,7 @@ class Methods(Queries):
     ) -> Call[Written]:
         """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen, or else the present content.
 
-        Later patches can add to its integers and lists. With `after`, it raises `counter_changed` if a counter may have changed since.
+        Later patches can add to its integers and lists. With `after`, it raises `counter_changed` if it cannot tell which additions were read.
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
         return self._change(address, Operation({"document": value}), after, {**_expiry(expires_in, expires_at), "w": w}, fence)

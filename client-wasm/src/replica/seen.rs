@@ -27,12 +27,14 @@ impl Seen {
         if removed.is_empty() && !operation.resets_counters() && !base.resets_more_than(operation, 0) {
             return Ok(Self::default());
         }
+        // At a crowded key, only the context tells the node which additions the writer had seen.
         let (known, is_whole) = if let Operation::Patch(patch) = operation {
-            // At a crowded key, only the context tells the node which additions the writer had seen.
             (base.context().clone(), patch.is_whole())
         } else {
             let own = Context::from_iter([Dot { actor: PREVIEW, n: 1 }]);
-            (delta.reach().minus(&own), matches!(operation, Operation::Replace { .. } | Operation::Delete))
+            let known =
+                if base.resets_more_than(operation, 0) { base.context().clone() } else { delta.reach().minus(&own) };
+            (known, matches!(operation, Operation::Replace { .. } | Operation::Delete))
         };
         // An operation that replaces everything uses only the context and the counters.
         let removed = if is_whole { Context::default() } else { removed };

@@ -220,6 +220,18 @@ fn a_reading_replaces_what_it_read_and_what_this_replica_wrote() {
 }
 
 #[test]
+fn a_reset_at_a_crowded_key_takes_the_additions_that_it_has_seen() {
+    let ((mut server, mut browser), (_, mut other)) = (pair(), pair());
+    server.limits.crowd_sessions_max = 1;
+    other.write(&note(), add(5));
+    other.settle(&mut server);
+    browser.settle(&mut server);
+    browser.write(&note(), Operation::CounterReset);
+    browser.settle(&mut server);
+    assert!(server.object(&note()).is_vacant());
+}
+
+#[test]
 fn a_reset_does_not_take_an_addition_that_its_tab_had_not_shown() {
     let ((mut server, mut browser), (_, mut other)) = (pair(), pair());
     let [old, new] = [5, 3].map(|by| {

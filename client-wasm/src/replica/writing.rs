@@ -93,7 +93,7 @@ impl Replica {
                 if base.object.resets_unseen(&operation, &context) {
                     return Err(WriteError::Unmet(RequestError::CounterChanged));
                 }
-                base.object = base.object.as_seen_by(&context);
+                base.object = base.object.as_read_by(&context);
             }
         }
         let seen = Seen::by(&operation, hlc, &base.object, &base.proofs).map_err(invalid)?;

@@ -80,8 +80,8 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
     bind_seen(operation, mint, observed, &observed.context)
 }
 
-/// Does the same for an author that has seen only `seen` of what is in `observed`. Counters count as seen whole,
-/// because they have no dots; see `Object::resets_unseen`.
+/// Does the same for an author that has seen only `seen` of what is in `observed`. A counter cell has no dots, so it counts as seen whole
+/// if any write of its actor was seen; see `Object::resets_unseen`.
 ///
 /// # Errors
 /// See `BindError`.
@@ -146,7 +146,7 @@ impl<'a> Binding<'a> {
         }
         self.context.insert_range(last.actor, prev, last.n);
 
-        let body = self.top_level(operation)?;
+        let body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
         let revived = whole.body.revived_by(&body);
         self.gone.settle(&self.context);
         let mut delta = Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };

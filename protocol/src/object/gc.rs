@@ -260,7 +260,7 @@ impl Object {
     }
 
     /// Replaces each counter by the result of `change`, which also gets the counter at the same place of `other`.
-    fn change_counters(&mut self, other: &Body, change: &CounterChange<'_>) {
+    pub(super) fn change_counters(&mut self, other: &Body, change: &CounterChange<'_>) {
         self.body = with_counters(&self.body, other, change);
         self.weight = self.body.weight();
     }
@@ -271,7 +271,7 @@ const NEVER: Day = Day(u16::MAX);
 
 type CounterChange<'a> = dyn Fn(&Counter, &Counter) -> Counter + 'a;
 
-fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body {
+pub(super) fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body {
     if !body.has_cells() {
         return body.clone();
     }

@@ -7,6 +7,8 @@
 use crate::causality::Context;
 use crate::id::Actor;
 use crate::object::body::Body;
+use crate::object::counter::{Cell, Counter};
+use crate::object::gc::with_counters;
 use crate::object::join::DotStore;
 use crate::object::{Object, Operation, Path};
 use crate::time::Day;
@@ -20,7 +22,7 @@ impl Object {
     }
 
     /// Returns whether `operation`, bound to this object, may reset additions that `seen` does not cover. That is so if an
-    /// actor of a live cell has written to the key since, be it to another field, or was purged since.
+    /// actor of a live cell has written to the key both before and since, be it to another field, or was purged since.
     #[must_use]
     pub fn resets_unseen(&self, operation: &Operation, seen: &Context) -> bool {
         if !self.resets_more_than(operation, 0) {
@@ -32,13 +34,37 @@ impl Object {
             let (since, through) = actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
             let is_purged = since <= unseen.floor() && through > seen.floor();
             let is_summed = actor.summed_days().is_some() && first_end.is_some_and(|end| end <= through);
-            is_purged || is_summed || unseen.max(actor) > 0
+            is_purged || is_summed || unseen.max(actor) > 0 && !self.is_new_to(seen, actor)
         };
         let mut resets = false;
         for body in self.reset_by(operation) {
             body.each_cell(&mut |actor, cell| resets |= cell.is_live() && is_unseen(actor));
         }
         resets
+    }
+
+    /// Does the same as `as_seen_by`, and also leaves out the cells of the actors that are new to `seen`.
+    #[must_use]
+    pub fn as_read_by(&self, seen: &Context) -> Self {
+        let mut read = self.as_seen_by(seen);
+        read.change_counters(&Body::default(), &|counter, _| counter.only(|actor, _| !self.is_new_to(seen, actor)));
+        read
+    }
+
+    /// Returns the body of a delta without its resets of the actors that are new to `seen`.
+    pub(super) fn sparing_new_actors(&self, delta: Body, seen: &Context) -> Body {
+        if !delta.has_cells() {
+            return delta;
+        }
+        let spared = |(actor, cell): (Actor, &Cell)| {
+            (actor, if self.is_new_to(seen, actor) { Cell { pr: 0, nr: 0, ..*cell } } else { *cell })
+        };
+        with_counters(&delta, &Body::default(), &|counter, _| Counter::from_cells(counter.iter().map(spared)))
+    }
+
+    /// Returns whether `actor` has written to this object, and `seen` covers none of these writes.
+    fn is_new_to(&self, seen: &Context, actor: Actor) -> bool {
+        seen.max(actor) == 0 && self.context.max(actor) > 0 && !actor.has_ended_by(seen.floor())
     }
 
     /// Returns whether `delta` is new, and resets a part of the cells that replicas sum at `horizon`.
@@ -111,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reset_by_a_context_is_refused_after_a_later_addition() {
+    fn a_reset_by_a_context_spares_a_later_addition_or_is_refused() {
         for (add, reset) in [
             (ADD, Operation::CounterReset),
             (ADD, Operation::Replace { value: Value::json("1") }),
@@ -125,8 +151,10 @@ mod tests {
             assert!(reset.bind(&after(&read, 3, &Operation::Enable), WallTime(0)).is_ok());
 
             let mut summed = after(&read, 3, &add);
+            let spared = merge(&summed, &reset.bind(&summed, WallTime(0)).unwrap());
+            assert_eq!([summed.body.live_cells(), spared.body.live_cells()], [2, 1]);
             summed.purge(Day(3));
-            for found in [after(&read, 2, &add), after(&read, 3, &add), summed] {
+            for found in [after(&read, 2, &add), summed] {
                 assert_eq!(reset.bind(&found, WallTime(0)), Err(NumberError::CounterChanged));
                 assert!(!found.resets_unseen(reset.operation, &found.context));
             }

@@ -84,7 +84,7 @@ proptest! {
         let object = &parts[0];
         let seen = parts[1].context();
         for made in &history.deltas {
-            let expected = bind(&made.operation, &mint, &object.as_seen_by(seen));
+            let expected = bind(&made.operation, &mint, &object.as_read_by(seen));
             prop_assert_eq!(bind_seen(&made.operation, &mint, object, seen), expected);
         }
     }

@@ -47,13 +47,14 @@ impl Basis<'_> {
 
     /// Returns the delta of an operation on the object `visible`.
     fn delta(&self, operation: &Operation, visible: &Object, mint: Mint, horizon: Day) -> Result<Object, Refusal> {
-        let Some(OfflineTerms { removal, .. }) = self.offline else {
+        let delta = if let Some(OfflineTerms { removal, .. }) = self.offline {
+            check_additions(operation, visible, mint)?;
+            let removal = Object::decode_shared(removal).map_err(|_| Refusal::Malformed)?;
+            bind_offline(operation, &mint, visible, &removal).map_err(invalid)?
+        } else {
             self.check(operation, visible, horizon)?;
-            return bound(operation, self.seen(operation, visible).as_deref(), visible, mint);
+            bound(operation, self.seen(operation, visible).as_deref(), visible, mint)?
         };
-        check_additions(operation, visible, mint)?;
-        let removal = Object::decode_shared(removal).map_err(|_| Refusal::Malformed)?;
-        let delta = bind_offline(operation, &mint, visible, &removal).map_err(invalid)?;
         if visible.is_sum_split_by(&delta, horizon) {
             Err(Refusal::Request(RequestError::CounterChanged))
         } else {

@@ -256,10 +256,22 @@ fn a_refused_edit_names_its_field_and_what_can_be_edited() {
 #[test]
 fn a_patch_by_a_context_is_refused_only_if_it_resets_a_counter_that_has_changed() {
     let read = state(&[patch(&[("n", add(1))])]);
-    let found = concurrently(&read, &[patch(&[("n", add(1))])]);
+    let found = merge(&read, &delta(1, &patch(&[("n", add(1))]), &read));
     let resets = |operation: Operation| found.resets_unseen(&operation, &read.context);
     assert!(!resets(patch(&[("n", add(1)), ("other", Delete)])));
     assert!([whole(&[]), patch(&[("n", put("1"))]), patch(&[("n.x", add(1))])].into_iter().all(resets));
+}
+
+#[test]
+fn a_write_by_a_context_merges_with_the_additions_of_a_new_writer() {
+    let read = state(&[whole(&[("n", put("9"))]), patch(&[("n", add(1))])]);
+    let found = concurrently(&read, &[patch(&[("n", add(-3))])]);
+    for (operation, expected) in
+        [(patch(&[("n", put("50"))]), "{n:47}"), (whole(&[("n", put("50"))]), "{n:47}"), (Delete, "{n:#-3}")]
+    {
+        let write = Numbered { session: writer(3), number: 1, operation: &operation, seen: Some(&read.context) };
+        assert_eq!(shown(&applied(&found, &write.bind(&found, NOW).unwrap()).unwrap(), Conflict::Lww), expected);
+    }
 }
 
 #[test]

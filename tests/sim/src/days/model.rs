@@ -251,6 +251,9 @@ impl Cluster for Model {
         let hlc: Hlc = row.hlc_max().next_write(self.now().wall);
         let mint = Mint { dot: Dot { actor, n: self.last_dot }, prev: row.context().max(actor), hlc, total };
         let delta = bind_seen(&operation, &mint, row, seen).expect("the operation is valid");
+        if row.is_sum_split_by(&delta, self.calendar.horizon) {
+            return Outcome::Expired;
+        }
         self.replicate(at, &delta)
     }
 }
