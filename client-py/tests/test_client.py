@@ -285,6 +285,13 @@ class Blocking(unittest.TestCase):
             self.shoal.put(key, value)
             self.assertNotEqual(self.shoal.get(key).expires_at, seen.expires_at)
 
+    def test_new_counters_and_sets_take_the_lifetime_of_their_patch(self) -> None:
+        self.shoal.put_document(self.key, {"user": "ada"}, expires_in=6000)
+        self.shoal.patch(self.key, {"tags": Operation.set_add("a")}, after=self.shoal.get_document(self.key))
+        self.shoal.patch(self.key, {"tries": Operation.counter_add(1)}, expires_in=3000)
+        read: Any = self.shoal.get_document(self.key)
+        self.assertEqual((read.value, list(read.lifetime["fields"])), ({"user": "ada", "tags": ["a"], "tries": 1}, ["tries"]))
+
     def test_a_document_keeps_the_lifetime_of_each_field_after_a_read(self) -> None:
         def read() -> Any:
             return self.shoal.get_document(key)

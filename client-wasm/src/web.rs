@@ -397,9 +397,9 @@ fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
         let path: Array = part.get(3).unchecked_into();
         let mut fields = Vec::new();
         (0..path.length()).for_each(|at| fields.push(path.get(at).as_string().unwrap_or_default()));
-        parts.push((fields, single(&part, true)?));
+        parts.push((fields, single(&part, true)?, part.get(4).as_f64().map(|at| WallTime(at as u64))));
     }
-    let patch = if is_whole { Patch::whole(parts) } else { Patch::new(parts) };
+    let patch = Patch::with_expiries(&parts, is_whole);
     patch.map(Operation::Patch).map_err(|error| failed("bad_request", &error.to_string()))
 }
 

@@ -25,6 +25,7 @@ mod dot_map;
 mod edits;
 mod element;
 mod expiry;
+mod expiry_mark;
 mod fields;
 mod footprint;
 mod gc;

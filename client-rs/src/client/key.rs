@@ -142,7 +142,7 @@ impl Key {
         let conflict = self.info.spec.conflict;
         let is_patch = matches!(operation, Operation::Patch(_));
         let needs_read = if is_patch { operation.needs_read(conflict) } else { nested::observes(&operation) };
-        if !needs_read && !operation.needs_document(conflict) {
+        if !needs_read && !operation.needs_document(conflict) && !self.adds_with_lifetime(&operation) {
             if !is_patch && !matches!(operation, Operation::MapUpdate { .. }) {
                 return self.apply(operation, &Observed::default()).await;
             }
@@ -263,6 +263,11 @@ impl Key {
             lifetime.keep_in(&mut operation);
         }
         operation
+    }
+
+    /// Returns whether `operation` will leave expiry marks, which must replace the earlier ones.
+    fn adds_with_lifetime(&self, operation: &Operation) -> bool {
+        (self.options.expires_in.is_some() || self.info.spec.ttl_s.is_some()) && operation.patches_by_adding()
     }
 
     fn expiry(&self) -> Option<WallTime> {

@@ -29,7 +29,8 @@ pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operati
             for ((path, earlier), (other, later)) in a.parts().zip(b.parts()) {
                 parts.push((path.clone(), combined(earlier, later).filter(|_| path == other)?));
             }
-            Patch::new(parts).ok().map(Operation::Patch)
+            // Additions with lifetimes have further dots. They stay apart, because the field may expire between them.
+            Patch::new(parts).ok().map(Operation::Patch).filter(|both| both.dots_count() == later.dots_count())
         }
         _ => None,
     }

@@ -66,6 +66,7 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
         seen.merge(&entry.seen);
         seen.merge(&entry.acked);
         seen.drop_unproven(PREVIEW);
+        entry.forget_lifetimes(&mut seen.object);
     }
     let offline = is_offline.then(|| {
         let removal = entry.preview_on(&seen.object).unwrap_or_default().removal(PREVIEW).encode();

@@ -91,6 +91,13 @@ impl Entry {
         Ok(delta)
     }
 
+    /// Lets the entry's read alone decide which fields have expired. They may have been prolonged since they were `seen`.
+    pub(super) fn forget_lifetimes(&self, seen: &mut Object) {
+        if self.reads.is_some_and(|reads| reads.count > 0) {
+            seen.merge_into(&Object::of_context(seen.lifetime_dots(&self.operation)));
+        }
+    }
+
     pub(super) fn offline_write(&self, session: Actor) -> OfflineWrite<'_> {
         OfflineWrite { operation: &self.operation, date: self.hlc, changes: &self.changes, session }
     }

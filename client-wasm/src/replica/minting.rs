@@ -134,6 +134,7 @@ impl Minter {
         }
         let seen = apart.as_mut().unwrap_or(before);
         seen.drop_unproven(session.grant().actor);
+        entry.forget_lifetimes(&mut seen.object);
         let observed = Observed { object: std::mem::take(&mut seen.object), contexts: seen.proofs.sealed() };
         let Entry { place, operation, hlc, .. } = entry;
         let intent = Intent { place, spec, operation, observed: &observed, w: None, quorum: None };

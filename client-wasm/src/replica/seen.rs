@@ -19,11 +19,12 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Returns the part of `base` that `operation` can remove. With this part, the operation has the same effect as
+    /// Returns the part of `base` that `operation` can remove or depends on. With this part, the operation has the same effect as
     /// with all of `base`.
     pub(super) fn by(operation: &Operation, hlc: Hlc, base: &Object, proofs: &Proofs) -> Result<Self, BindError> {
         let delta = preview(operation, hlc, base)?;
-        let removed = base.removed_by(&delta);
+        let mut removed = base.removed_by(&delta);
+        removed.join(&base.lifetime_dots(operation));
         if removed.is_empty() && !operation.resets_counters() && !base.resets_more_than(operation, 0) {
             return Ok(Self::default());
         }

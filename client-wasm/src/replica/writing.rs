@@ -77,6 +77,9 @@ impl Replica {
                 // A state that was fetched once may be outdated, and must not refuse a write that reads first.
                 (changes, shown) = (vec![Path::new()], Object::default());
             }
+            for path in operation.marked_fields() {
+                changes.push(path.to_vec());
+            }
         }
         let is_due = !changes.is_empty() && (!is_told || !self.delivery.is_connected());
         let reads = (is_document || is_due).then_some(Reads { is_due, count: 0 });

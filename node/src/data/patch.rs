@@ -36,7 +36,7 @@ pub(crate) struct Args {
     /// Remove an element from a set. Can be repeated.
     #[arg(long, value_name = "PATH=ELEMENT", value_parser = element)]
     set_remove: Vec<(String, Element)>,
-    /// Let the written values expire after this many seconds.
+    /// Let the written values, and the fields that additions create, expire after this many seconds.
     #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     expires_in: Option<u64>,
     /// Keep the lifetimes of the written fields; new fields expire with the document.

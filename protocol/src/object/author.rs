@@ -108,8 +108,10 @@ impl Object {
 /// Returns whether this place and all below it have dots of one type, and no siblings.
 fn is_written_once(body: &Body) -> bool {
     let Body { register, flag, set, marks, counter: _, map } = body;
-    let writes_count = register.len() + usize::from(body.has_element_edits()) + flag.len() + map.dots().take(1).count();
+    let writes_count =
+        body.written().count() + usize::from(body.has_element_edits()) + flag.len() + map.dots().take(1).count();
     writes_count <= 1
+        && register.len() <= 1
         && set.iter().chain(marks.iter()).all(|(_, dots)| dots.len() == 1)
         && map.iter().all(|(_, field)| is_written_once(field))
 }

@@ -147,7 +147,7 @@ impl<'a> Binding<'a> {
         self.context.insert_range(last.actor, prev, last.n);
 
         let body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
-        let revived = whole.body.revived_by(&body);
+        let revived = whole.body.revived_by(&body).joined(self.restart_expired(operation, whole));
         self.gone.settle(&self.context);
         let mut delta = Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
         delta.sum_resets_below_floor();

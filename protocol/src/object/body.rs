@@ -138,10 +138,11 @@ impl Body {
         self.map.holder(dot).map_or(self, |below| below.holder(dot))
     }
 
-    /// Returns whether `dot`, here or below, is a removal mark or a value that has expired at `wall`.
+    /// Returns whether `dot`, here or below, is a removal mark, an expiry mark or a value that has expired at `wall`.
     pub(crate) fn is_hidden(&self, dot: Dot, wall: WallTime) -> bool {
         let here = self.holder(dot);
-        here.marks.contains(dot) || here.register.get(dot).is_some_and(|entry| entry.value.is_expired(wall))
+        here.marks.contains(dot)
+            || here.register.get(dot).is_some_and(|entry| entry.value.is_expired(wall) || entry.is_expiry_mark())
     }
 
     /// Returns how many of the counter cells in the fields that are here are live after a merge of `delta`.
@@ -190,7 +191,7 @@ impl Body {
 
     /// Returns whether there is a register value at or below this place.
     pub(crate) fn has_value(&self) -> bool {
-        !self.register.is_empty() || self.map.iter().any(|(_, field)| field.has_value())
+        self.written().next().is_some() || self.map.iter().any(|(_, field)| field.has_value())
     }
 
     pub(crate) fn hlc_max(&self) -> Hlc {
@@ -209,7 +210,7 @@ impl Body {
     pub(crate) fn prune_lww(&mut self, join: &mut Join<'_>) {
         let Self { register, flag: _, set: _, marks: _, counter: _, map } = self;
         if let Some((winner, _)) = register::winner(register) {
-            register.retain(join, |dot, _| dot == winner);
+            register.retain(join, |dot, entry| dot == winner || entry.is_expiry_mark());
         }
         map.shrink(join, Self::prune_lww);
     }
@@ -219,7 +220,7 @@ impl Body {
         if !delta.register.is_empty()
             && let Some((winner, _)) = register::winner(&self.register)
         {
-            self.register.dots().filter(|dot| *dot != winner).for_each(&mut *visit);
+            self.written().map(|(dot, _)| dot).filter(|dot| *dot != winner).for_each(&mut *visit);
         }
         for (field, delta) in delta.map.iter() {
             if let Some(here) = self.map.get(field) {
@@ -231,7 +232,7 @@ impl Body {
     /// Calls `visit` with the dot of every register value that lost, nested ones too.
     pub(crate) fn each_lww_loser(&self, visit: &mut dyn FnMut(Dot)) {
         if let Some((winner, _)) = register::winner(&self.register) {
-            self.register.dots().filter(|dot| *dot != winner).for_each(&mut *visit);
+            self.written().map(|(dot, _)| dot).filter(|dot| *dot != winner).for_each(&mut *visit);
         }
         for (_, field) in self.map.iter() {
             field.each_lww_loser(visit);

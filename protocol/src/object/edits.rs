@@ -28,13 +28,20 @@ impl Object {
 }
 
 impl Body {
-    /// Returns the time before which the edits of this field have expired; 0 if it has no value, or one that shows at `wall`.
+    /// Returns the time before which the edits of this field have expired; 0 if no value or expiry mark ends them by `wall`.
     pub(super) fn cutoff(&self, conflict: Conflict, wall: WallTime) -> WallTime {
         let end = |(_, entry): (Dot, &Entry)| entry.value.expired_at(wall);
-        if conflict.is_lww() {
+        if let Some(mark) = self.expiry_mark() {
+            return end(mark).unwrap_or_default();
+        } else if conflict.is_lww() {
             return winner(&self.register).and_then(end).unwrap_or_default();
         }
-        self.register.iter().try_fold(WallTime(0), |last, entry| Some(last.max(end(entry)?))).unwrap_or_default()
+        self.written().try_fold(WallTime(0), |last, entry| Some(last.max(end(entry)?))).unwrap_or_default()
+    }
+
+    /// Returns the cutoff of this field, if an edit that is dated `wall` comes after it.
+    pub(super) fn ended_at(&self, wall: WallTime) -> Option<WallTime> {
+        Some(self.cutoff(Conflict::Siblings, wall)).filter(|cutoff| (1..=wall.0).contains(&cutoff.0))
     }
 
     /// Returns the elements of the set that were added since `cutoff`, in order.
@@ -88,8 +95,8 @@ impl Body {
             let revived = change.counter.iter().filter_map(|(actor, new)| {
                 let old = here.counter.cell(actor);
                 let rest = Cell { pr: old.pr.max(new.pr), nr: old.nr.max(new.nr), ..old };
-                let cutoff = rest.is_live().then(|| here.cutoff(Conflict::Siblings, new.date.wall()))?;
-                (old.date.wall() < cutoff && cutoff <= new.date.wall()).then(|| (actor, old.floor()))
+                let cutoff = rest.is_live().then(|| here.ended_at(new.date.wall()))??;
+                (old.date.wall() < cutoff).then(|| (actor, old.floor()))
             });
             Self { counter: Counter::from_cells(revived), ..here.revived_by(change) }
         });

@@ -88,7 +88,7 @@ impl Object {
     /// Returns whether the object has content, and all of it is values that `expire` has emptied.
     #[must_use]
     pub fn is_emptied(&self) -> bool {
-        !self.is_vacant() && self.is_absent(Conflict::Siblings, WallTime(0))
+        !self.is_vacant() && self.is_absent(Conflict::Siblings, WallTime(0)) && !has_unswept_mark(&self.body)
     }
 }
 
@@ -98,6 +98,11 @@ fn collect_expiring(body: &Body, found: &mut Vec<Expiring>) {
     body.map.iter().for_each(|(_, field)| collect_expiring(field, found));
 }
 
+fn has_unswept_mark(body: &Body) -> bool {
+    body.register.iter().any(|(_, entry)| entry.is_expiry_mark() && expiry(entry).is_some())
+        || body.map.iter().any(|(_, field)| has_unswept_mark(field))
+}
+
 fn outlasts_an_expiry(body: &Body) -> bool {
     body.register.iter().any(|(_, entry)| entry.value.outlasts_its_expiry())
         || body.map.iter().any(|(_, field)| outlasts_an_expiry(field))
@@ -105,6 +110,10 @@ fn outlasts_an_expiry(body: &Body) -> bool {
 
 fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime, is_field: bool) {
     let due = |entry: &Entry| expiry(entry).filter(|at| *at <= wall);
+    if body.register.len() > EMPTIED_SIBLINGS_MAX {
+        let last = body.expiry_mark().map(|(dot, _)| dot);
+        body.register.retain(join, |dot, entry| !entry.is_expiry_mark() || Some(dot) == last);
+    }
     if conflict.is_lww() || is_field && body.register.len() <= EMPTIED_SIBLINGS_MAX {
         body.register.replace(join, |entry| {
             let time = due(entry)?.0.to_be_bytes();
@@ -189,7 +198,7 @@ mod tests {
     fn objects() -> impl Strategy<Value = Object> {
         let types = prop::sample::select(vec!["application/json", "text/plain", "~", "~~"]);
         let fields = prop::option::of(prop::sample::select(vec!["a", "b"]));
-        let writes = prop::collection::vec((0..4u64, prop::option::of(0..6u64), types, fields), 0..6);
+        let writes = prop::collection::vec((1..5u64, prop::option::of(0..6u64), types, fields), 0..6);
         writes.prop_map(|writes| {
             let mut object = Object::default();
             for (actor, (hlc, end, name, field)) in (1..).zip(writes) {

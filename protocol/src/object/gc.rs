@@ -347,7 +347,12 @@ fn expired_edits(body: &Body, horizon: Day, dots: &mut Vec<Dot>) -> Body {
 }
 
 fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {
+    let was_written = body.written().next().is_some();
     body.register.retain(join, |dot, entry| emptied_end(dot.actor, entry).is_none_or(|end| end > horizon));
+    // The expiry marks behind the last value must not take effect now.
+    if was_written && body.expiry_mark().is_some() {
+        body.register.retain(join, |_, _| false);
+    }
     body.map.shrink(join, |field, join| drop_emptied(field, join, horizon));
 }
 

@@ -83,7 +83,9 @@ impl Glance<'_> {
             self.reader.array()?;
             // The table lists actors in ascending order, so their indexes compare like the actors.
             let dot = (self.reader.uint()?, self.reader.uint()?);
-            let order = Some((self.reader.uint()?, dot));
+            // An entry without a date may be an expiry mark.
+            let date = Some(self.reader.uint()?).filter(|date| *date > 0).ok_or(UNDECIDED)?;
+            let order = Some((date, dot));
             if self.reader.kind()? == Kind::Str {
                 self.reader.str()?;
             } else {

@@ -58,7 +58,7 @@ impl Object {
 fn collect<'a>(body: &'a Body, path: &mut Vec<&'a str>, found: &mut Vec<Live<'a>>) {
     let Body { register, flag, set, marks, counter, map } = body;
     let piece = |by, content| Live { path: path.clone(), by, content };
-    let values = register.iter().filter(|(dot, _)| !is_ledger(*dot));
+    let values = register.iter().filter(|(dot, entry)| !is_ledger(*dot) && !entry.is_expiry_mark());
     found.extend(values.map(|(dot, entry)| piece(Writer::Write(dot), Content::Value(&entry.value, entry.hlc))));
     found.extend(flag.dots().map(|dot| piece(Writer::Write(dot), Content::On)));
     for (element, dots) in set.iter() {

@@ -172,9 +172,12 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
         let below: Vec<&[String]> = below.map(|path| path.get(1..).unwrap_or_default()).collect();
         older_part(field, &below, horizon, date, wall)
     });
+    // Expiry marks have no dates. The one in effect may belong to a newer edit.
+    let newer_mark = body.expiry_mark().filter(|_| body.hlc_max() >= date).map(|(dot, _)| dot);
     let [set, marks] = [set, marks].map(|elements| elements.parts(&|_, dots| older(dots)));
     Body {
-        register: register.filter(&|_, entry| entry.hlc < date || entry.hlc.is_implausible(wall)),
+        register: register
+            .filter(&|dot, entry| entry.hlc < date && Some(dot) != newer_mark || entry.hlc.is_implausible(wall)),
         flag: older(flag),
         set,
         marks,

@@ -209,9 +209,17 @@ impl Operation {
         patch.parts.iter().filter_map(|(_, part)| part.value()).collect()
     }
 
-    /// Sets the expiry of each written register value, unless it has one. It must be set before binding, which fixes
-    /// it.
+    /// Sets the expiry of each written register value and of the additions of a patch, unless they have one. It must be set before
+    /// binding, which fixes it.
     pub fn expire_by_default(&mut self, expires_at: Option<WallTime>) {
+        if let (Self::Patch(patch), Some(_)) = (&mut *self, expires_at) {
+            patch.mark_additions(&|_| expires_at);
+        }
+        self.expire_values_by_default(expires_at);
+    }
+
+    /// Does the same for the values alone.
+    pub fn expire_values_by_default(&mut self, expires_at: Option<WallTime>) {
         self.change_values(&|value| value.expires_at = value.expires_at.or(expires_at));
     }
 
@@ -267,7 +275,7 @@ impl Operation {
     /// Returns whether the key must be read before the operation is bound. Otherwise it needs a read only if a replica refuses it.
     #[must_use]
     pub fn needs_read(&self, conflict: Conflict) -> bool {
-        self.removes_seen(conflict) || self.writes_base()
+        self.removes_seen(conflict) || self.writes_base() || self.marked_fields().next().is_some()
     }
 
     /// Returns whether the replica that binds the operation must know `found`, the result of its read.
@@ -285,7 +293,12 @@ impl Operation {
     /// Returns the places that the operation works on, each with an operation that has no path of its own.
     pub(super) fn parts(&self) -> Vec<(Path, &Self)> {
         if let Self::Patch(patch) = self {
-            return patch.parts.iter().map(|(path, part)| (path.clone(), part)).collect();
+            return patch
+                .parts
+                .iter()
+                .filter(|(_, part)| !part.is_expiry_mark())
+                .map(|(path, part)| (path.clone(), part))
+                .collect();
         }
         let (mut path, mut target) = self.target();
         if let Self::MapRemove { field } = target {

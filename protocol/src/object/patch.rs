@@ -1,7 +1,7 @@
 //! Patches: operations on several fields of a map, which become one delta.
 //!
 //! Shape: a list of *parts*, each a path and an operation without a path of its own. Each part has one dot. A *whole
-//! write* has one more part, which writes the marker (`marker`).
+//! write* has one more part, which writes the marker (`marker`). Additions with a lifetime follow an `expiry_mark`.
 //! Source: docs/design/data-model.md#documents.
 //! Invariant: the parts are in the order of their paths, and no path lies inside another. A decoded patch can break
 //! this, so binding checks it again.
@@ -14,8 +14,8 @@ use crate::time::WallTime;
 
 /// Most parts of a patch or a whole write.
 pub const PATCH_PARTS_MAX: usize = 256;
-/// Most dots of one operation: those of the parts, and that of the marker.
-pub(super) const DOTS_MAX: u64 = PATCH_PARTS_MAX as u64 + 1;
+/// Most dots of one operation: those of the parts, of their expiry marks, and of the marker.
+pub(super) const DOTS_MAX: u64 = 2 * PATCH_PARTS_MAX as u64 + 1;
 
 /// Changes to several fields of a document. A read shows all of them or none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +71,17 @@ impl Patch {
         Ok(patch)
     }
 
+    /// Creates a patch or a whole write from parts, each with the expiry that it has if it is an addition.
+    ///
+    /// # Errors
+    /// See `PatchError`.
+    pub fn with_expiries(given: &[(Path, Operation, Option<WallTime>)], is_whole: bool) -> Result<Self, PatchError> {
+        let parts = given.iter().map(|(path, part, _)| (path.clone(), part.clone())).collect();
+        let mut patch = if is_whole { Self::whole(parts) } else { Self::new(parts) }?;
+        patch.mark_additions(&|path| given.iter().find(|part| part.0 == path)?.2);
+        Ok(patch)
+    }
+
     /// Makes this a whole write of a document with this lifetime. The values keep their own expiry.
     pub fn make_whole(&mut self, lifetime: DocumentLifetime) {
         let value = Value { expires_at: lifetime.expires_at, ..Value::json("{}") };
@@ -78,16 +89,38 @@ impl Patch {
         self.insert((vec![MARKER_FIELD.into()], Operation::Put { value }));
     }
 
-    /// Sets the expiry of each written value by its path, unless it has one. The marker counts as a value.
+    /// Sets the expiry of each written value and addition by its path, unless it has one. The marker counts as a value.
     pub fn expire_by_default(&mut self, expiry_at: impl Fn(&[String]) -> Option<WallTime>) {
         for (path, part) in &mut self.parts {
-            part.expire_by_default(expiry_at(path));
+            part.expire_values_by_default(expiry_at(path));
+        }
+        self.mark_additions(&expiry_at);
+    }
+
+    /// Does the same for the additions alone.
+    pub(super) fn mark_additions(&mut self, expiry_at: &dyn Fn(&[String]) -> Option<WallTime>) {
+        // Binding refuses a patch that is too long.
+        let (mut start, mut at) = (0, 0);
+        while let Some((path, part)) = self.parts.get(at).filter(|_| self.parts.len() as u64 <= DOTS_MAX) {
+            if *path != self.parts[start].0 {
+                start = at;
+            }
+            if part.is_addition()
+                && !self.parts[start].1.is_expiry_mark()
+                && let Some(end) = expiry_at(path)
+            {
+                self.parts.insert(start, (path.clone(), Operation::expiry_mark(end)));
+            }
+            at += 1;
         }
     }
 
     /// Returns the parts in the order of their paths.
     pub fn parts(&self) -> impl Iterator<Item = (&Path, &Operation)> {
-        self.parts.iter().filter(|(path, _)| !is_marker(path)).map(|(path, operation)| (path, operation))
+        self.parts
+            .iter()
+            .filter(|(path, part)| !is_marker(path) && !part.is_expiry_mark())
+            .map(|(path, operation)| (path, operation))
     }
 
     /// Returns whether this is a whole write.
@@ -104,7 +137,8 @@ impl Patch {
 
     /// Checks the invariant.
     pub(crate) fn check(&self) -> Result<(), PatchError> {
-        if self.parts.len() > PATCH_PARTS_MAX + usize::from(self.is_whole()) {
+        let marks_count = self.parts.iter().filter(|(_, part)| part.is_expiry_mark()).count().min(PATCH_PARTS_MAX);
+        if self.parts.len() > PATCH_PARTS_MAX + marks_count + usize::from(self.is_whole()) {
             return Err(PatchError::TooManyParts);
         }
         let is_valid = |(path, operation): &(Path, Operation)| {
@@ -119,6 +153,7 @@ impl Patch {
         let is_apart = |a: &(Path, Operation), b: &(Path, Operation)| {
             if a.0 == b.0 {
                 a.1.type_tag() == Some(TypeTag::Set) && element(b).is_some()
+                    || a.1.is_expiry_mark() && matches!(b.1.type_tag(), Some(TypeTag::Counter | TypeTag::Set))
             } else {
                 a.0 < b.0 && !b.0.starts_with(&a.0)
             }

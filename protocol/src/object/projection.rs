@@ -99,12 +99,16 @@ fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> Vec
 
     // Edits show by themselves if no value takes them.
     let is_plain_set = !body.set.is_empty() && !has_base(|value| value.elements().is_some());
-    let elements = if is_plain_set { body.elements_since(cutoff).cloned().collect() } else { Vec::new() };
-    let sum = body.counter.sum_since(cutoff).filter(|_| !has_base(|value| value.integer().is_some()));
+    let mut elements = if is_plain_set { body.elements_since(cutoff).cloned().collect() } else { Vec::new() };
+    let mut sum = body.counter.sum_since(cutoff).filter(|_| !has_base(|value| value.integer().is_some())).map(held);
 
     let mut values: Vec<Value> = Vec::with_capacity(entries.len());
     if is_field {
         entries.sort_by_key(|entry| entry.hlc);
+        if let Some(value) = body.as_expiring_value(sum, &elements, wall) {
+            values.push(value);
+            (sum, elements) = (None, Vec::new());
+        }
     }
     for Entry { value, .. } in entries {
         if is_field {
@@ -124,7 +128,7 @@ fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> Vec
     views.extend((!values.is_empty()).then_some(View::Register { values }));
     views.extend((!body.flag.is_empty()).then_some(View::Flag(true)));
     views.extend((!elements.is_empty()).then_some(View::Set(elements)));
-    views.extend(sum.map(|sum| View::Counter(held(sum))));
+    views.extend(sum.map(View::Counter));
     views.extend((!fields.is_empty()).then_some(View::Map(fields)));
     if is_dated && views.len() > 1 {
         let [value, flag, field] = last_writes(body, conflict, wall);
@@ -166,7 +170,7 @@ pub(super) fn has_only_fields(body: &Body, is_field: bool, conflict: Conflict, w
 /// Returns the written values that show at this place, in the order of their dots.
 pub(super) fn shown_entries(body: &Body, conflict: Conflict, wall: WallTime) -> impl Iterator<Item = &Entry> {
     let only = conflict.is_lww().then(|| winner(&body.register)).flatten().map(|(dot, _)| dot);
-    let candidates = body.register.iter().filter(move |(dot, _)| only.is_none_or(|only| only == *dot));
+    let candidates = body.written().filter(move |(dot, _)| only.is_none_or(|only| only == *dot));
     candidates.map(|(_, entry)| entry).filter(move |entry| !entry.value.is_expired(wall))
 }
 

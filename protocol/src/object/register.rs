@@ -23,9 +23,9 @@ impl Payload for Entry {
     }
 }
 
-/// Returns the value with the greatest (hlc, dot).
+/// Returns the written value with the greatest (hlc, dot).
 pub(crate) fn winner(register: &DotMap<Entry>) -> Option<(Dot, &Entry)> {
-    register.iter().max_by_key(|(dot, entry)| (entry.hlc, *dot))
+    register.iter().filter(|(_, entry)| !entry.is_expiry_mark()).max_by_key(|(dot, entry)| (entry.hlc, *dot))
 }
 
 impl Object {

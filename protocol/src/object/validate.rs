@@ -386,7 +386,7 @@ impl<'a> Validation<'a> {
     /// Returns whether the delta brings live content of this type that is not at this place yet.
     fn adds(&self, tag: TypeTag, current: &Body, delta: &Body) -> bool {
         match tag {
-            TypeTag::Register => self.has_unseen(&delta.register),
+            TypeTag::Register => delta.written().any(|(dot, _)| !self.seen.covers(dot)),
             TypeTag::Flag => self.has_unseen(&delta.flag),
             TypeTag::Set => self.has_unseen(&delta.set),
             TypeTag::Counter => delta.counter.adds_to(&current.counter),
@@ -566,10 +566,9 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         let add_in_field = field(Operation::CounterAdd { by: 1 });
         let set = state(&[element(1)]);
-        let wrong =
-            Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter, field: Path::new() });
-        assert_eq!(check(&set, &add), wrong);
-        assert_eq!(check(&state(&[field(element(1))]), &add_in_field), wrong);
+        let wrong = |field| Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter, field });
+        assert_eq!(check(&set, &add), wrong(Path::new()));
+        assert_eq!(check(&state(&[field(element(1))]), &add_in_field), wrong(vec!["f".into()]));
         assert!(check(&set, &add_in_field).is_err());
         assert!(check(&set, &Operation::Enable).is_err());
         assert!(check(&set, &sibling("1")).is_err());

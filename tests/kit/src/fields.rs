@@ -131,9 +131,10 @@ struct Field<'a> {
 }
 
 impl Field<'_> {
-    /// Returns when the last shown value expired, if it has (rule 5).
+    /// Returns when the last shown value expired, or without values the last expiry mark, if it has (rule 5).
     fn cutoff(&self, now: u64) -> Option<u64> {
-        self.values.iter().map(|value| value.expires_at).max().filter(|end| *end <= now)
+        let marks = self.events.iter().filter(|event| event.is_expiry_mark() && self.values.is_empty());
+        self.values.iter().chain(marks).map(|value| value.expires_at).max().filter(|end| *end <= now)
     }
 
     /// Checks that `event` is older than an offline write, for which all ended actors have one total (rule 3).
@@ -163,7 +164,7 @@ struct Event {
     id: EventId,
     path: Path,
     change: Change,
-    /// Only values expire by themselves.
+    /// Only values and expiry marks expire by themselves.
     expires_at: u64,
 }
 
@@ -177,6 +178,11 @@ struct EventId {
 impl Event {
     fn value(&self) -> Option<&Json> {
         if let Change::Write(value) = &self.change { Some(value) } else { None }
+    }
+
+    /// The removal of a field leaves no event, so its change stands for a mark.
+    fn is_expiry_mark(&self) -> bool {
+        self.change == Change::Unset
     }
 
     fn is_addition(&self) -> bool {

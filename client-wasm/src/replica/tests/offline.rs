@@ -37,6 +37,17 @@ const ROWS: &[[&str; 4]] = &[
     ["[1,2]", "desk remove 1; phone write [1,7]", "[1,7]", "[7]"],
     ["", "desk lease 10; phone add -1; desk wait", "", ""],
     ["", "desk lease 10; desk add -1; desk wait; desk add 5", "5", "5"],
+    ["", "desk count 1; phone count 2; phone count 4", "7", "7"],
+    ["", "desk count 1; phone count 2; desk wait", "", ""],
+    ["", "desk count 1; desk wait; desk count 2", "2", "2"],
+    ["", "desk count 1; desk wait; blind count 2", "2", "2"],
+    ["", "desk count 1; desk wait; phone count 2", "2", "2"],
+    ["", "phone count 1; desk wait; phone count 2", "2", "2"],
+    ["", "desk lease 10; desk wait; desk count 2; desk wait", "", ""],
+    ["", "desk lease 10; desk wait; phone count 2; desk wait", "", ""],
+    ["10", "desk count 1; desk wait; desk count 2; desk wait", "13", "13"],
+    ["10", "phone count 1; desk wait; phone count 2", "13", "13"],
+    ["10", "blind count 1; desk wait; blind count 2", "13", "13"],
 ];
 
 #[test]
@@ -95,13 +106,13 @@ fn operation(text: &str, wall: WallTime) -> Operation {
         Operation::Patch(Patch::new(vec![(vec!["f".into()], edit(argument.parse().unwrap()))]).unwrap())
     };
     let mut operation = match verb {
-        "add" => edit(add),
+        "add" | "count" => edit(add),
         "append" => edit(element),
         "remove" => edit(|n| Operation::SetRemove { element: Element::Int(n) }),
         "put" => whole_write(&document(argument)).unwrap(),
         _ => merge_patch(&document(argument)).unwrap(),
     };
-    operation.expire_by_default((verb == "lease").then_some(WallTime(wall.0 + LEASE_MS)));
+    operation.expire_by_default(matches!(verb, "lease" | "count").then_some(WallTime(wall.0 + LEASE_MS)));
     operation
 }
 
@@ -109,5 +120,5 @@ fn document(value: &str) -> String {
     format!(r#"{{"f":{value}}}"#)
 }
 
-/// The lifetime of a value that is written with `lease`.
+/// The lifetime of a value that is written with `lease`, and of an addition with `count`.
 const LEASE_MS: u64 = 1_000;

@@ -97,7 +97,10 @@ impl Basis<'_> {
             return Ok(if date.is_implausible(now.wall()) { now } else { *date });
         }
         let held = visible.hlc_before(operation);
-        if self.dated_after > held && self.dated_after.is_implausible(now.wall()) {
+        // A write that this replica has missed may have prolonged a field that seems to have expired.
+        let is_doubtful =
+            || self.dated_after.is_implausible(now.wall()) || visible.is_restarted_by(operation, now.wall());
+        if self.dated_after > held && is_doubtful() {
             return Err(Refusal::Behind);
         }
         let date = now.max(self.dated_after.next_write(now.wall()));

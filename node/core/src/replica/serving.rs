@@ -256,7 +256,7 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
             ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
             | ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
-                operation.expire_by_default(*expires_at);
+                operation.expire_values_by_default(*expires_at);
                 let (observed, offline) = (observed.as_deref(), offline.as_deref());
                 let basis = Basis { observed, dated_after: *dated_after, is_blind: *is_blind, offline };
                 if is_mint {

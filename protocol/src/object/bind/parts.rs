@@ -10,9 +10,9 @@ use crate::causality::Context;
 use crate::object::body::Body;
 use crate::object::gone::Part;
 use crate::object::keyed::Keyed;
-use crate::object::{Conflict, Operation, Patch, Path, TypeTag, Value};
+use crate::object::{Conflict, Object, Operation, Patch, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
-use crate::time::WallTime;
+use crate::time::{Hlc, WallTime};
 
 impl Binding<'_> {
     pub(super) fn patch(&mut self, patch: &Patch) -> Result<Body, BindError> {
@@ -58,6 +58,48 @@ impl Binding<'_> {
         Body::default()
     }
 
+    /// Removes what has expired in the fields that get an expiry mark. An old value would hide the mark, and old edits would count
+    /// again. Returns the floors for that.
+    pub(super) fn restart_expired(&mut self, operation: &Operation, whole: &Object) -> Body {
+        let (observed, mut all) = (self.observed, Body::default());
+        for path in operation.marked_fields() {
+            let cutoff = whole.body.at(path).and_then(|field| field.ended_at(self.mint.hlc.wall()));
+            let Some((cutoff, here)) = cutoff.zip(observed.body.at(path)) else { continue };
+            let (dots, counter) = here.edits_before(cutoff);
+            self.path = path.to_vec();
+            self.replace(Part::Type(TypeTag::Register), &observed.context);
+            if here.elements_since(cutoff).next().is_some() {
+                self.replace(Part::Type(TypeTag::Set), &dots.collect());
+            } else if here.has_element_edits() {
+                self.replace(Part::Type(TypeTag::Set), &observed.context);
+            }
+            let floors = Body { counter, ..Body::default() };
+            all = all.joined(path.iter().rfold(floors, |inner, name| Body::of_field(name.clone(), inner)));
+        }
+        all
+    }
+
+    /// Binds the `edits` of the current place with their expiry mark, which replaces those that were observed.
+    fn expiring_field(&mut self, mark: &Value, edits: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
+        let mut earlier = Context::default();
+        for (dot, entry) in here.register.iter() {
+            if entry.is_expiry_mark() && self.seen.covers(dot) {
+                earlier.insert(dot);
+            }
+        }
+        self.replace(Part::Type(TypeTag::Register), &earlier);
+        let date = std::mem::take(&mut self.mint.hlc);
+        let register = self.write(mark);
+        self.mint.dot.n = self.mint.dot.n.saturating_add(1);
+
+        // An edit that is dated after its own expiry would stay for ever.
+        let passed = mark.expired_at(date.wall());
+        self.mint.hlc = passed.map_or(date, |end| Hlc(0).next(WallTime(end.0.saturating_sub(1))));
+        let body = self.field(edits, here)?;
+        self.mint.hlc = date;
+        Ok(Body { register, ..body })
+    }
+
     /// Binds parts whose paths lead through the current place.
     fn fields(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
         let (depth, absent) = (self.path.len(), Body::default());
@@ -70,7 +112,10 @@ impl Binding<'_> {
                 self.field(parts, here)?
             } else if self.latest_seen(here).is_some_and(Value::has_members) {
                 return Err(BindError::InsideValue);
-            } else if parts.iter().any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register))) {
+            } else if parts
+                .iter()
+                .any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register)) && !part.is_expiry_mark())
+            {
                 self.fields(parts, here)?.joined(self.remove_types_except(TypeTag::Map, here))
             } else {
                 self.remove_placeholder(parts, here);
@@ -84,6 +129,9 @@ impl Binding<'_> {
     /// Binds the parts whose path is the current place: one, or several on a set, of which `SetClear` is the first.
     fn field(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
         let (_, first) = &parts[0];
+        if let Some(mark) = first.value().filter(|_| first.is_expiry_mark() && parts.len() > 1) {
+            return self.expiring_field(mark, &parts[1..], here);
+        }
         let clears = matches!(first, Operation::SetClear | Operation::CounterReset);
         let has_base = self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
         let mut body = match first.type_tag() {
@@ -114,10 +162,12 @@ impl Binding<'_> {
 
     /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
-        let mut seen = here.register.iter().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_emptied());
+        let mut seen = here.written().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_emptied());
         if seen.next().is_some_and(|(_, entry)| entry.value.is_placeholder())
             && seen.all(|(_, entry)| entry.value.is_placeholder())
-            && parts.iter().any(|(_, part)| part.brings_content() && part.counter_by() != Some(0))
+            && parts
+                .iter()
+                .any(|(_, part)| part.brings_content() && part.counter_by() != Some(0) && !part.is_expiry_mark())
         {
             self.remove(Part::Type(TypeTag::Register));
         }

@@ -1,5 +1,7 @@
 //! Tests of patches, bases and the marker, on objects alone.
 
+mod lifetimes;
+
 use super::*;
 use crate::causality::{Context, Dot};
 use crate::id::{Actor, KeyspaceId};
@@ -414,12 +416,16 @@ fn a_delta_can_hold_the_largest_patch_and_no_more() {
     let removal = Operation::Patch(Patch::new(fields(Delete).collect()).unwrap());
     assert_eq!(shown(&concurrently(&full, std::slice::from_ref(&removal)), Conflict::Lww), "{}");
 
+    let mut marked = Operation::Patch(Patch::whole(fields(insert(1)).collect()).unwrap());
+    marked.expire_by_default(Some(WallTime(9)));
+    let marked = state(&[marked]);
+
     let blind = |operations: &[Operation]| {
         let next = |all: Object, operation| merge(&all, &delta(1, operation, &Object::of_context(all.context.clone())));
         operations.iter().fold(Object::default(), next)
     };
     for forged in [
-        merge(&full, &delta(1, &update("more", Enable), &full)),
+        merge(&marked, &delta(1, &update("more", Enable), &marked)),
         concurrently(&state(&[update("a", Enable)]), &[update("b", Enable)]),
         blind(&[update("a", put("1")), update("a", put("2"))]),
         blind(&[update("a", insert(1)), update("a", insert(1))]),

@@ -64,7 +64,9 @@ impl Validation<'_> {
             return Ok(());
         }
         let removed = self.removed(TypeTag::Register, path);
-        let siblings_count = spared(&current.register, |dot| end_of_removed(&removed, dot)).count();
+        let siblings_count = spared(&current.register, |dot| end_of_removed(&removed, dot))
+            .filter(|dot| !current.is_hidden(*dot, self.wall))
+            .count();
         let bytes = siblings_count.saturating_mul(current.set.weight() + delta.set.weight());
         let bytes_max = self.limits.object_bytes_max.saturating_mul(UNCHECKED_SIBLINGS_MAX);
         if bytes > bytes_max { Err(ValidationError::ObjectTooLarge { bytes, bytes_max }) } else { Ok(()) }

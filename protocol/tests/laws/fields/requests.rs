@@ -31,7 +31,7 @@ impl Dated {
             Request::Delete => return Operation::Delete,
         };
         let mut operation = Operation::Patch(patch.expect("no path lies inside another"));
-        operation.expire_by_default(self.expires_at);
+        operation.expire_values_by_default(self.expires_at);
         operation
     }
 }

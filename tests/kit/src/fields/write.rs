@@ -61,6 +61,21 @@ impl Writer<'_> {
         delta
     }
 
+    /// Does the same as `bind` for an online request whose additions have its lifetime, too (rule 5).
+    pub fn bind_with_expiry_marks(&self, request: &Request, earlier: &History) -> History {
+        let (mut delta, parts) = (self.bind(request, earlier), request.parts());
+        for (part, (path, change)) in (parts.len() + 1..).zip(parts) {
+            let (Change::Add(_) | Change::Append(_), Some(expires_at)) = (change, self.expires_at) else { continue };
+            if let Some(field) = self.seen.map(|seen| seen.field(&path)) {
+                let ends = |event: &&&Event| event.is_expiry_mark() || field.has_expired(event, self.date);
+                delta.replaced.extend(field.events.iter().filter(ends).map(|event| event.id));
+            }
+            let id = EventId { date: self.date, actor: self.actor, part };
+            delta.known.insert(id, Arc::new(Event { id, path, change: Change::Unset, expires_at }));
+        }
+        delta
+    }
+
     /// Returns what an offline write treats as seen, because it is older (rule 3).
     fn overtaken(&self, request: &Request) -> Option<History> {
         let found = self.found?;

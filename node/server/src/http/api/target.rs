@@ -178,8 +178,10 @@ impl AddressedObject {
         expiry: WallTime,
     ) -> Result<(), Problem> {
         let (conflict, now) = (self.info.spec.conflict, caller.now());
-        if operation.value().is_none() {
-            return Err(Problem::request("expires_in, expires_at: only the value of a register can expire"));
+        if !operation.can_expire() {
+            return Err(Problem::request(
+                "expires_in, expires_at: only values and the additions of a patch can expire",
+            ));
         } else if !operation.needs_document(conflict) {
             return Ok(());
         }

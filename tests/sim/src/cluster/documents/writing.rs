@@ -172,7 +172,7 @@ impl Edit {
             _ if self.clears => Operation::Patch(Patch::whole(parts.collect()).expect("the fields differ")),
             _ => Operation::Patch(Patch::new(parts.collect()).expect("the fields differ")),
         };
-        operation.expire_by_default(self.expires_at);
+        operation.expire_values_by_default(self.expires_at);
         operation
     }
 }

@@ -1,0 +1,106 @@
+//! Tests of additions with a lifetime.
+
+use shoal_testkit::fields::{Change, History, Json, Mode, Request, Writer, path};
+
+use super::*;
+use crate::document::Document;
+use crate::object::Footprint;
+
+fn until(end: u64, mut operation: Operation) -> Operation {
+    operation.expire_by_default(Some(WallTime(end)));
+    operation
+}
+
+fn delta_at(wall: u64, number: u16, operation: &Operation, seen: &Object) -> Object {
+    let (actor, hlc) = (writer(number), Hlc(0).next(WallTime(wall)));
+    let prev = seen.context.max(actor);
+    let mint = Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None };
+    let delta = bind(operation, &mint, &seen.excerpt(&Footprint::of(operation).unwrap())).unwrap();
+    delta.authored_by(actor, &seen.context, Day::NONE).unwrap();
+    validate(seen, &delta, &Limits::default(), WallTime(wall)).unwrap();
+    delta
+}
+
+#[test]
+fn new_counters_and_sets_end_with_their_lifetime_and_leave_nothing() {
+    let base = state(&[until(9, whole(&[("z", put("null"))]))]);
+    let edits = until(9, patch(&[("m.n", add(1)), ("s", insert(2)), ("s", insert(1)), ("z", add(2))]));
+    assert_eq!(until(99, edits.clone()), edits);
+    for conflict in [Conflict::Lww, Conflict::Siblings] {
+        let mut all = concurrently(&base, &vec![edits.clone(); 70]);
+        assert_eq!(shown(&all, conflict), "{m:{n:70} s:[1,2] z:140}");
+        all.merge_into(&delta_at(20, 99, &edits, &base));
+        assert!(all.is_absent(conflict, WallTime(9)), "also an addition that was made too late");
+        all.expire(conflict, WallTime(9));
+        for days in [1, 99] {
+            all.purge(writer(99).last_day().plus(days));
+        }
+        assert!(all.is_gone_at(KeyspaceId(1), Day::LAST), "{all:?}");
+    }
+}
+
+#[test]
+fn an_expiry_mark_is_no_content_and_replaces_none() {
+    let emptied = state(&[until(9, patch(&[("s", insert(1))])), patch(&[("s", remove(1))])]);
+    assert_eq!((shown(&emptied, Conflict::Lww), emptied.is_emptied()), ("absent".into(), false));
+
+    let base = state(&[whole(&[("n", put("1")), ("t", put("true"))])]);
+    for field in ["t", "t.n"] {
+        assert!(applied(&base, &delta(2, &until(9, patch(&[(field, add(1))])), &base)).is_err());
+    }
+    assert_eq!(base.superseding(&delta(2, &until(9, patch(&[("n", add(1))])), &base), true, NOW), None);
+
+    let weight = |count| state(&vec![until(9, patch(&[("n", add(1))])); count]).weight();
+    assert_eq!(weight(9), weight(1));
+}
+
+#[test]
+fn additions_with_lifetimes_agree_with_the_model() {
+    for (conflict, mode) in [(Conflict::Lww, Mode::Lww), (Conflict::Siblings, Mode::Siblings)] {
+        for number in 0..2 * CHOICES_COUNT.pow(3) {
+            compare(conflict, mode, number);
+        }
+    }
+}
+
+/// Plays the history with this number: three writes, each of which may miss the one before it.
+fn compare(conflict: Conflict, mode: Mode, number: usize) {
+    let mut states = vec![(Object::default(), History::new(mode)); 2];
+    for step in 1..=3_u16 {
+        let (choice, date) =
+            (number / 2 / CHOICES_COUNT.pow(u32::from(step) - 1) % CHOICES_COUNT, 10 * u64::from(step));
+        let write = |json: Json| (Operation::Replace { value: Value::json(json.to_string()) }, Change::Write(json));
+        let (part, change) = match (choice / 2, number % 2) {
+            (0..3, 0) => (add(1 << step), Change::Add(1 << step)),
+            (0..3, _) => (
+                Operation::SetAdd { element: Element::Text((step % 2).to_string()) },
+                Change::Append((step % 2).to_string()),
+            ),
+            (3..5, 0) => write(Json::Number(100)),
+            (3..5, _) => write(Json::Array(vec!["a".into()])),
+            _ => (Delete, Change::Unset),
+        };
+        let expires_at = [None, Some(date + 5), Some(date + 25)][choice / 2 % 3];
+        let mut operation = patch(&[("f", part)]);
+        operation.expire_by_default(expires_at.map(WallTime));
+
+        let (seen, (mut object, mut model)) =
+            (&states[usize::from(step) - choice % 2], states[usize::from(step)].clone());
+        let author = Writer { actor: step.into(), date, made_at: date, expires_at, seen: Some(&seen.1), found: None };
+        model.merge(&author.bind_with_expiry_marks(&Request::Patch(vec![(path("f"), change)]), &model));
+        object.merge_into(&delta_at(date, step, &operation, &seen.0));
+        if conflict.is_lww() {
+            object.merge_into(&Object::of_context(object.lww_losers()));
+            model.prune();
+        }
+        object.expire(conflict, WallTime(date));
+        for now in [date, date + 7, 99] {
+            let shown = Document::of(&object.view(conflict, WallTime(now))).map(|shown| shown.json);
+            assert_eq!(shown, model.read(now).map(|read| read.value.to_string()), "{mode:?} {number} {step} {now}");
+        }
+        states.push((object, model));
+    }
+}
+
+/// Three additions, two values and a removal, each with a current or an outdated read.
+const CHOICES_COUNT: usize = 12;
