@@ -49,6 +49,39 @@ fn offline_additions_outlive_an_expired_value_beside_a_newer_sibling() -> Result
     devices.iter_mut().try_for_each(|device| device.reconnect(cluster, 0, false))
 }
 
+#[test]
+fn tombstone_gc_drops_the_expired_mark_of_a_live_session() -> Result<(), TestCaseError> {
+    let patch = |change| Request::Patch(vec![(path("a"), change)]);
+    let array = || patch(Change::Write(Json::Array(vec!["a".into()])));
+    let cluster = &mut Cluster::new(Mode::Lww);
+    let [mut writer, mut remover] = [0, 5].map(|client| Device::new(client, None));
+    writer.write(cluster, array(), Some(40));
+    remover.write(cluster, patch(Change::Remove("a".into())), None);
+    writer.reconnect(cluster, 0, false)?;
+    cluster.end_sessions()?;
+
+    remover.reconnect(cluster, 0, false)?;
+    cluster.purge(0)?;
+    writer.write(cluster, array(), None);
+    writer.reconnect(cluster, 1, false)?;
+    cluster.converge()
+}
+
+#[test]
+fn an_addition_at_a_crowded_key_resets_the_expired_total_of_its_session() -> Result<(), TestCaseError> {
+    let patch = |change| Request::Patch(vec![(path("n"), change)]);
+    let cluster = &mut Cluster::new(Mode::Siblings);
+    let [mut writer, mut adder] = [0, 5].map(|client| Device::new(client, None));
+    writer.write(cluster, patch(Change::Write(Json::Number(10))), None);
+    adder.write(cluster, patch(Change::Write(Json::Number(0))), Some(10));
+    for is_crowded in [false, true] {
+        adder.write(cluster, patch(Change::Add(1)), None);
+        adder.reconnect(cluster, 0, is_crowded)?;
+        cluster.now.0 += 20;
+    }
+    writer.reconnect(cluster, 0, false)
+}
+
 fn compare(mode: Mode) {
     let config = super::history::config();
     let cases = config.cases.max(tier::count("histories", HISTORIES));

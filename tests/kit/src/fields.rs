@@ -83,8 +83,8 @@ impl History {
         self.ended.extend(&ended);
         let has_expired = |event: &&Event| match event.change {
             Change::Write(_) => event.expires_at <= time && self.ended.contains(&event.id.actor),
-            Change::Add(_) | Change::Append(_) => self.field(&event.path).has_expired(event, time),
-            Change::Remove(_) | Change::Unset => false,
+            Change::Add(_) | Change::Append(_) | Change::Remove(_) => self.field(&event.path).has_expired(event, time),
+            Change::Unset => false,
         };
         let expired = Vec::from_iter(self.live().filter(has_expired).map(|event| event.id));
         self.replaced.extend(expired);

@@ -77,6 +77,8 @@ impl Device {
             delta.object.merge_into(&overtaken);
             delta.object.authored_by(actor, found.object.context(), cluster.horizon)?;
         } else {
+            // The device has prepared the write for its session, before it learned that the key is crowded.
+            delta.model.merge(&found.model.expired_totals(&dated.request, write.session.0, dated.date.0));
             let mut preview = bind(operation, &cluster.mint(PREVIEW, operation, dated.date), seen)?;
             preview.merge_into(&overtaken);
             let removal = Object::decode_delta(&preview.removal(PREVIEW).encode())?;

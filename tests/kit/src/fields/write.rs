@@ -35,7 +35,7 @@ impl Writer<'_> {
 
         for seen in self.seen.into_iter().chain(&self.overtaken(request)) {
             for event in seen.known.values() {
-                if is_whole || parts.iter().any(|(path, change)| seen.replaces(path, change, event)) {
+                if is_whole || parts.iter().any(|(path, change)| seen.replaces(path, change, event, self.date)) {
                     delta.replaced.insert(event.id);
                     if is_whole || event.is_addition() {
                         delta.known.insert(event.id, event.clone());
@@ -44,16 +44,14 @@ impl Writer<'_> {
             }
         }
 
+        for read in self.seen.into_iter().chain(self.found) {
+            delta.merge(&read.expired_totals(request, self.actor, self.date));
+        }
+
         for (part, (path, change)) in parts.into_iter().enumerate().filter(|(_, (_, change))| *change != Change::Unset)
         {
             let id = EventId { date: self.date, actor: self.actor, part };
             let event = Event { id, path, change, expires_at: self.expires_at.unwrap_or(u64::MAX) };
-            // The expired part of a total must not count again under the new date.
-            for read in self.seen.into_iter().chain(self.found).filter(|_| event.is_addition()) {
-                let field = read.field(&event.path);
-                let total = field.events.iter().filter(|other| is_same_total(&event, other));
-                delta.replaced.extend(total.filter(|other| field.has_expired(other, self.date)).map(|other| other.id));
-            }
             let total = earlier.known.iter().filter(|(_, other)| is_same_total(&event, other));
             delta.known.extend(total.map(|(id, other)| (*id, other.clone())));
             delta.known.insert(id, Arc::new(event));
@@ -79,6 +77,17 @@ impl Writer<'_> {
 }
 
 impl History {
+    /// Returns the delta that resets the expired totals of `actor` to which `request` adds. They must not count again under the new `date`.
+    pub fn expired_totals(&self, request: &Request, actor: u64, date: u64) -> Self {
+        let mut delta = Self::new(self.mode);
+        for (path, _) in request.parts().iter().filter(|(_, change)| matches!(change, Change::Add(_))) {
+            let field = self.field(path);
+            let total = field.events.iter().filter(|event| event.is_addition() && event.id.actor == actor);
+            delta.replaced.extend(total.filter(|event| field.has_expired(event, date)).map(|event| event.id));
+        }
+        delta
+    }
+
     /// Returns the fields that `request` changes for a device with this history (rule 4).
     fn changed(&self, request: &Request, now: u64) -> Vec<Path> {
         match request {
@@ -124,7 +133,7 @@ impl History {
     }
 
     /// Checks that a part of a patch replaces `event`, if its writer has seen this history (rule 1).
-    fn replaces(&self, path: &[String], change: &Change, event: &Event) -> bool {
+    fn replaces(&self, path: &[String], change: &Change, event: &Event, date: u64) -> bool {
         let here = || self.field(&event.path).events.into_iter();
         match change {
             Change::Write(_) | Change::Unset => overlap(path, &event.path),
@@ -133,9 +142,11 @@ impl History {
                 here().filter(|other| other.change == *change).skip(1).any(|other| other == event)
             }
             Change::Add(_) | Change::Append(_) => {
-                event.value().is_some_and(Json::is_placeholder)
+                let values = || here().filter(|other| other.expires_at > date).filter_map(Event::value);
+                event.value().is_some()
                     && path.starts_with(&event.path)
-                    && here().filter_map(Event::value).all(Json::is_placeholder)
+                    && values().next().is_some()
+                    && values().all(Json::is_placeholder)
             }
             Change::Remove(element) => {
                 event.path == path
