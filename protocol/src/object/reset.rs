@@ -134,6 +134,16 @@ mod tests {
     }
 
     #[test]
+    fn a_reset_of_another_part_of_a_sum_is_refused_although_the_amounts_are_equal() {
+        let [one, other] = [2, 3].map(|day| after(&Object::default(), day, &field(ADD)));
+        let [repeated, new] = [&one, &other].map(|read| delta(read, 21, &Operation::Delete));
+        let mut found = merge(&after(&one, 20, &Operation::Delete), &other);
+        assert!(found.is_sum_split_by(&new, Day(9)) && !found.is_sum_split_by(&repeated, Day(9)));
+        found.purge(Day(9));
+        assert!(found.is_sum_split_by(&new, Day(9)));
+    }
+
+    #[test]
     fn an_old_read_can_reset_a_whole_sum_but_not_a_part_of_one() {
         let read = after(&Object::default(), 2, &field(ADD));
         let reset = delta(&read, 20, &Operation::Delete);

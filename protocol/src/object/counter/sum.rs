@@ -62,13 +62,20 @@ impl Counter {
     /// such a reset has seen: another reset may have seen other ones, and some may be lost.
     pub(crate) fn is_sum_split_by(&self, delta: &Self, horizon: Day) -> bool {
         let resets = delta.ended_by(horizon);
+        if resets.0.is_empty() {
+            return false;
+        }
+
+        let unknown = delta.beyond(self).ended_by(horizon);
         let is_split = |sum: &Span| {
             let Cell { pr, nr, .. } =
                 resets.ending_in(sum).iter().fold(Cell::default(), |all, part| all.plus(&part.cell));
             let Totals { p, n } = sum.cell.totals();
-            sum.cell.is_live() && ![(0, 0), (sum.cell.pr, sum.cell.nr), (p, n)].contains(&(pr, nr))
+            // Equal amounts alone prove nothing: the earlier reset may have taken them from other cells.
+            let is_repeated = (pr, nr) == (sum.cell.pr, sum.cell.nr) && unknown.ending_in(sum).is_empty();
+            sum.cell.is_live() && !is_repeated && ![(0, 0), (p, n)].contains(&(pr, nr))
         };
-        !resets.0.is_empty() && self.purged(horizon).sums().0.iter().any(is_split)
+        self.purged(horizon).sums().0.iter().any(is_split)
     }
 
     /// Returns whether a merge of `other` changes a sum, or brings cells that a sum may contain.
