@@ -239,7 +239,7 @@ impl Spot {
 
 impl Part {
     /// Returns the live dots of this part of `here` that `context` covers.
-    fn covered_by(&self, context: &Context, here: &Body) -> Vec<Dot> {
+    pub(super) fn covered_by(&self, context: &Context, here: &Body) -> Vec<Dot> {
         match self {
             Self::All => here.covered_by(context),
             Self::Type(tag) => here.covered_of_type(*tag, context),

@@ -13,7 +13,7 @@ use crate::object::bind::bind_part;
 use crate::object::body::Body;
 use crate::object::counter::Cell;
 use crate::object::dot_map::DotSet;
-use crate::object::gone::{Part, Spot};
+use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::projection::{has_only_fields, is_absent, shown_entries};
 use crate::object::{BindError, Conflict, Mint, Object, Operation, Path, Value, bind_with_totals, own_total};
@@ -49,8 +49,32 @@ impl OfflineWrite<'_> {
         let delta = bind_part(self.operation, Mint { dot, prev, hlc: self.date, total: None }, &older, found)?;
 
         let mut removal = Object::new(Context::default(), delta.body.resets());
-        removal.declare_gone(&runs(&found.body, &older.removed_by(&delta), &found.context));
+        let removed = older.removed_by(&delta);
+        removal.declare_gone(&runs(&found.body, &removed, &found.context));
+        self.repeat_removals(found, &removed, &mut removal.gone)?;
         Ok(removal)
+    }
+
+    /// Adds to `gone` what `found` has lost already at the spots that this write clears, because another replica may still have it.
+    /// The dots of an actor end before its first one that is live there and not `removed`, so no range is split.
+    fn repeat_removals(&self, found: &Object, removed: &Context, gone: &mut Gone) -> Result<(), BindError> {
+        let known = Object::of_context(found.context.after(found.context.floor()));
+        let dot = Dot { actor: Actor(0), n: self.operation.dots_count() };
+        let probe = bind_part(self.operation, Mint { dot, prev: 0, hlc: self.date, total: None }, &known, &known)?;
+
+        for (spot, dots) in probe.removal(dot.actor).gone.iter() {
+            let mut kept = Context::default();
+            for live in found.body.at(&spot.path).map(|here| spot.part.covered_by(dots, here)).unwrap_or_default() {
+                if !removed.covers(live) {
+                    kept.insert_range(live.actor, live.n - 1, u64::MAX);
+                }
+            }
+            let dots = dots.minus(&kept);
+            if !dots.is_empty() && self.changes.iter().any(|path| spot.path.is_empty() || spot.path.starts_with(path)) {
+                gone.add(spot, &dots);
+            }
+        }
+        Ok(())
     }
 }
 

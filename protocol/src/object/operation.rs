@@ -244,7 +244,7 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation replaces the value of a map field by a JSON number or array. It must read the key first,
+    /// Returns whether the operation writes a JSON number or array into a map field. It must read the key first,
     /// because the edits that it has not seen apply to the new value.
     #[must_use]
     pub fn writes_base(&self) -> bool {
@@ -279,7 +279,7 @@ impl Operation {
     }
 
     fn puts_base(&self) -> bool {
-        matches!(self, Self::Put { value } | Self::Replace { value } if value.resembled_type().is_some())
+        matches!(self, Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } if value.resembled_type().is_some())
     }
 
     /// Returns the places that the operation works on, each with an operation that has no path of its own.

@@ -53,9 +53,9 @@ impl Binding<'_> {
             self.check_array(here)?;
         } else if matches!(operation, Operation::SetClear | Operation::CounterReset)
             && let Some((value, tag)) = self.latest_seen(here).zip(operation.type_tag())
-            && value.is_base_of(tag, &mut self.base_bytes_left)
         {
-            self.remove(Part::Type(TypeTag::Register));
+            let is_latest = value.is_base_of(tag, &mut self.base_bytes_left);
+            self.remove_bases(tag, is_latest, here);
         }
         Ok(Body::default())
     }
@@ -94,9 +94,9 @@ impl Binding<'_> {
                 self.remove_types_except(tag, here)
             }
             // Other content stays. Validation then refuses an addition, and nothing is lost.
-            Some(TypeTag::Counter | TypeTag::Set) => {
-                if clears && has_base {
-                    self.remove(Part::Type(TypeTag::Register));
+            Some(tag @ (TypeTag::Counter | TypeTag::Set)) => {
+                if clears {
+                    self.remove_bases(tag, has_base, here);
                 }
                 self.remove_placeholder(parts, here);
                 Body::default()
@@ -117,9 +117,24 @@ impl Binding<'_> {
         Ok(body)
     }
 
+    /// Removes the written values of a counter or set that is cleared, which would otherwise show without their edits. If one of
+    /// them `is_latest`, the other values go, too, because under `lww` it has hidden them.
+    fn remove_bases(&mut self, tag: TypeTag, is_latest: bool, here: &Body) {
+        let mut bases = Context::default();
+        for (dot, entry) in here.register.iter() {
+            if !is_latest && self.seen.covers(dot) && entry.value.is_base_of(tag, &mut self.base_bytes_left) {
+                bases.insert(dot);
+            }
+        }
+        self.replace(Part::Type(TypeTag::Register), if is_latest { self.seen } else { &bases });
+    }
+
     /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
-        let mut seen = here.register.iter().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_emptied());
+        // An expired value stays, or the edits that have expired with it would count again.
+        let wall = self.mint.hlc.wall();
+        let mut seen =
+            here.register.iter().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_expired(wall));
         if seen.next().is_some_and(|(_, entry)| entry.value.is_placeholder())
             && seen.all(|(_, entry)| entry.value.is_placeholder())
             && parts.iter().any(|(_, part)| part.brings_content())

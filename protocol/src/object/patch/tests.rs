@@ -6,8 +6,8 @@ use crate::id::{Actor, KeyspaceId};
 use crate::object::Operation::{CounterReset, Delete, Enable, SetClear};
 use crate::object::gone::{Part, Spot};
 use crate::object::{
-    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, Totals, ValidationError, View, bind, merge,
-    validate,
+    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, OfflineWrite, Totals, ValidationError, View,
+    bind, merge, validate,
 };
 use crate::time::{Day, Hlc, WallTime};
 
@@ -185,7 +185,8 @@ fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_fiel
         ("x", "10", [true, false]),
         ("x", "true", [false; 2]),
     ] {
-        for write in [patch(&[(field, put(json))]), update(field, put(json))] {
+        let sibling = update(field, Operation::AddSibling { value: Value::json(json) });
+        for write in [patch(&[(field, put(json))]), update(field, put(json)), sibling] {
             assert_eq!([write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)], expected);
         }
     }
@@ -314,6 +315,46 @@ fn an_addition_after_an_expiry_resets_its_own_cell_or_is_noticed() {
     assert_eq!(shown(&concurrently(&expired, &[sibling]), Conflict::Siblings), "{m:{n:50}}");
     for other_type in [patch(&[("m.n", insert(1))]), update("m", add(1)), add(1)] {
         assert!(applied(&expired, &delta(2, &other_type, &Object::default())).is_ok());
+    }
+}
+
+#[test]
+fn an_addition_to_an_expired_null_brings_no_expired_edit_back() {
+    let mut null = patch(&[("n", put("null"))]);
+    null.expire_by_default(Some(WallTime(9)));
+    let found = merge(&state(&[null]), &delta(2, &patch(&[("n", add(-1))]), &Object::default()));
+    let mint = Mint { dot: Dot { actor: writer(3), n: 1 }, prev: 0, hlc: Hlc(0).next(WallTime(9)), total: None };
+    let added = merge(&found, &bind(&patch(&[("n", add(5))]), &mint, &found).unwrap());
+    assert_eq!(text(&added.view(Conflict::Lww, WallTime(9))), "{n:#5}");
+}
+
+#[test]
+fn clearing_beside_a_later_sibling_of_another_type_takes_the_written_value() {
+    for (json, edit, clear) in [("[1,2]", remove(1), SetClear), ("10", add(-3), CounterReset)] {
+        let edited = state(&[update("f", put(json)), update("f", edit)]);
+        let found = merge(&edited, &delta(2, &update("f", put("true")), &Object::default()));
+        for clear in [update("f", clear.clone()), patch(&[("f", clear)])] {
+            assert_eq!(shown(&concurrently(&found, &[clear]), Conflict::Siblings), "{f:true}");
+        }
+    }
+}
+
+#[test]
+fn an_offline_write_also_replaces_what_only_a_lagging_replica_has_in_its_fields() {
+    let lagging = state(&[patch(&[("a", insert(1)), ("b", put("1"))])]);
+    let found = concurrently(&lagging, &[patch(&[("a", put("[2]")), ("b", put("2"))])]);
+    for (operation, expected) in [
+        (Delete, "absent"),
+        (whole(&[("a", put("[3]"))]), "{a:[3]}"),
+        (patch(&[("a", put("[3]"))]), "{a:[3] b:1}"),
+        (patch(&[("a", Delete)]), "{b:1}"),
+        (patch(&[("a", remove(1))]), "{b:1}"),
+    ] {
+        let date = Hlc(0).next(WallTime(9));
+        let write = OfflineWrite { operation: &operation, date, changes: &[Path::new()], session: writer(3) };
+        let removal = write.overtaken(&found, Day::NONE, NOW).unwrap();
+        let delta = merge(&delta(3, &operation, &Object::default()), &removal);
+        assert_eq!(shown(&merge(&lagging, &delta), Conflict::Lww), expected);
     }
 }
 
