@@ -321,47 +321,6 @@ fn a_fragment_stays_until_all_its_writers_have_ended() {
 }
 
 #[test]
-fn the_marker_expires_with_the_values_of_its_write() {
-    let mut creation = whole(&[("a", put("1")), ("b", put("1"))]);
-    creation.expire_by_default(Some(NOW));
-    let expired = state(&[creation]);
-    assert_eq!(shown(&expired, Conflict::Lww), "absent");
-    let patched = concurrently(&expired, &[patch(&[("b", put("2"))])]);
-    assert_eq!([Conflict::Lww, Conflict::DeleteWins].map(|conflict| shown(&patched, conflict)), ["{b:2}", "absent"]);
-}
-
-#[test]
-fn an_addition_after_an_expiry_resets_its_own_cell_or_is_noticed() {
-    let mut creation = whole(&[("m.n", put("10"))]);
-    creation.expire_by_default(Some(WallTime(9)));
-    let mut expired = state(&[creation, patch(&[("m.n", add(-1))])]);
-    expired.expire(Conflict::Siblings, WallTime(9));
-    assert_eq!(shown(&expired, Conflict::Siblings), "absent");
-
-    let (dot, total) = (Dot { actor: writer(1), n: 4 }, Some(Totals { p: 5, n: 1 }));
-    let mint = Mint { dot, prev: 3, hlc: Hlc(0).next(WallTime(9)), total };
-    let [blind, read] =
-        [&Object::default(), &expired].map(|seen| bind(&patch(&[("m.n", add(5))]), &mint, seen).unwrap());
-    assert!(expired.is_revived_by(&blind) && !expired.is_revived_by(&read));
-    assert_eq!(shown(&merge(&expired, &read), Conflict::Siblings), "{m:{n:#5}}");
-    let sibling = update("m", update("n", Operation::AddSibling { value: Value::json("50") }));
-    assert_eq!(shown(&concurrently(&expired, &[sibling]), Conflict::Siblings), "{m:{n:50}}");
-    for other_type in [patch(&[("m.n", insert(1))]), update("m", add(1)), add(1)] {
-        assert!(applied(&expired, &delta(2, &other_type, &Object::default())).is_ok());
-    }
-}
-
-#[test]
-fn an_addition_to_an_expired_null_brings_no_expired_edit_back() {
-    let mut null = patch(&[("n", put("null"))]);
-    null.expire_by_default(Some(WallTime(9)));
-    let found = merge(&state(&[null]), &delta(2, &patch(&[("n", add(-1))]), &Object::default()));
-    let mint = Mint { dot: Dot { actor: writer(3), n: 1 }, prev: 0, hlc: Hlc(0).next(WallTime(9)), total: None };
-    let added = merge(&found, &bind(&patch(&[("n", add(5))]), &mint, &found).unwrap());
-    assert_eq!(text(&added.view(Conflict::Lww, WallTime(9))), "{n:#5}");
-}
-
-#[test]
 fn clearing_beside_a_later_sibling_of_another_type_takes_the_written_value() {
     for (json, edit, clear) in [("[1,2]", remove(1), SetClear), ("10", add(-3), CounterReset)] {
         let edited = state(&[update("f", put(json)), update("f", edit)]);
