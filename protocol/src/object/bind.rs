@@ -56,9 +56,6 @@ pub enum BindError {
     /// A total of a counter would exceed 64 bits.
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
-    /// An operation removes an element from an array that cannot be the base of a set.
-    #[error("only an array of texts and integers can be changed as a set")]
-    NotASet,
     /// A path of a patch leads into a JSON object that was written as one value. Its other members would be lost.
     #[error(
         "a field on the path holds an object as one value; replace or remove that field, or put the whole document"
@@ -83,8 +80,8 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
     bind_seen(operation, mint, observed, &observed.context)
 }
 
-/// Does the same for an author that has seen only `seen` of what is in `observed`. Counters count as seen whole,
-/// because they have no dots; see `Object::resets_unseen`.
+/// Does the same for an author that has seen only `seen` of what is in `observed`. A counter cell has no dots, so it counts as seen whole
+/// if any write of its actor was seen; see `Object::resets_unseen`.
 ///
 /// # Errors
 /// See `BindError`.
@@ -149,8 +146,8 @@ impl<'a> Binding<'a> {
         }
         self.context.insert_range(last.actor, prev, last.n);
 
-        let body = self.top_level(operation)?;
-        let revived = whole.body.revived_by(&body);
+        let body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
+        let revived = whole.body.revived_by(&body).joined(self.restart_expired(operation, whole));
         self.gone.settle(&self.context);
         let mut delta = Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
         delta.sum_resets_below_floor();
@@ -237,7 +234,7 @@ impl<'a> Binding<'a> {
                 self.path.push(field.clone());
                 let absent = Body::default();
                 let here = here.map.get(field).unwrap_or(&absent);
-                let inner = self.change_other_layer(operation, here)?.joined(self.at(operation, here)?);
+                let inner = self.change_other_layer(operation, here).joined(self.at(operation, here)?);
                 Ok(Body::of_field(field.clone(), inner))
             }
             Operation::MapRemove { field } => {

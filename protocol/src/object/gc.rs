@@ -211,7 +211,7 @@ impl Object {
     }
 
     /// Replaces each counter by the result of `change`, which also gets the counter at the same place of `other`.
-    fn change_counters(&mut self, other: &Body, change: &CounterChange<'_>) {
+    pub(super) fn change_counters(&mut self, other: &Body, change: &CounterChange<'_>) {
         self.body = with_counters(&self.body, other, change);
         self.weight = self.body.weight();
     }
@@ -222,7 +222,7 @@ const NEVER: Day = Day(u16::MAX);
 
 type CounterChange<'a> = dyn Fn(&Counter, &Counter) -> Counter + 'a;
 
-fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body {
+pub(super) fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body {
     if !body.has_cells() {
         return body.clone();
     }
@@ -298,7 +298,12 @@ fn expired_edits(body: &Body, horizon: Day, dots: &mut Vec<Dot>) -> Body {
 }
 
 fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {
+    let was_written = body.written().next().is_some();
     body.register.retain(join, |dot, entry| emptied_end(dot.actor, entry).is_none_or(|end| end > horizon));
+    // The expiry marks behind the last value must not take effect now.
+    if was_written && body.expiry_mark().is_some() {
+        body.register.retain(join, |_, _| false);
+    }
     body.map.shrink(join, |field, join| drop_emptied(field, join, horizon));
 }
 

@@ -45,13 +45,14 @@ impl Basis<'_> {
 
     /// Returns the delta of an operation on the object `visible`.
     fn delta(&self, operation: &Operation, visible: &Object, mint: Mint, horizon: Day) -> Result<Object, Refusal> {
-        let Some(OfflineTerms { removal, .. }) = self.offline else {
+        let delta = if let Some(OfflineTerms { removal, .. }) = self.offline {
+            check_additions(operation, visible, mint)?;
+            let removal = Object::decode_shared(removal).map_err(|_| Refusal::Malformed)?;
+            bind_offline(operation, &mint, visible, &removal).map_err(invalid)?
+        } else {
             self.check(operation, visible, horizon)?;
-            return bound(operation, self.seen(operation, visible).as_deref(), visible, mint);
+            bound(operation, self.seen(operation, visible).as_deref(), visible, mint)?
         };
-        check_additions(operation, visible, mint)?;
-        let removal = Object::decode_shared(removal).map_err(|_| Refusal::Malformed)?;
-        let delta = bind_offline(operation, &mint, visible, &removal).map_err(invalid)?;
         if visible.is_sum_split_by(&delta, horizon) {
             Err(Refusal::Request(RequestError::CounterChanged))
         } else {
@@ -94,7 +95,10 @@ impl Basis<'_> {
             return Ok(if date.is_implausible(now.wall()) { now } else { *date });
         }
         let held = visible.hlc_before(operation);
-        if self.dated_after > held && self.dated_after.is_implausible(now.wall()) {
+        // A write that this replica has missed may have prolonged a field that seems to have expired.
+        let is_doubtful =
+            || self.dated_after.is_implausible(now.wall()) || visible.is_restarted_by(operation, now.wall());
+        if self.dated_after > held && is_doubtful() {
             return Err(Refusal::Behind);
         }
         let date = now.max(self.dated_after.next_write(now.wall()));

@@ -10,9 +10,9 @@ use crate::causality::Context;
 use crate::object::body::Body;
 use crate::object::gone::Part;
 use crate::object::keyed::Keyed;
-use crate::object::{Conflict, Operation, Patch, Path, TypeTag, Value};
+use crate::object::{Conflict, Object, Operation, Patch, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
-use crate::time::WallTime;
+use crate::time::{Hlc, WallTime};
 
 impl Binding<'_> {
     pub(super) fn patch(&mut self, patch: &Patch) -> Result<Body, BindError> {
@@ -30,7 +30,7 @@ impl Binding<'_> {
     }
 
     /// Lets a single write into a field replace the edits there, and a reset the written value. Returns the floors for that.
-    pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
+    pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Body {
         if let Operation::Put { value } | Operation::Replace { value } = operation {
             // A plain counter or set stays, and validation refuses a value of another type.
             let has_value = self.latest_seen(here).is_some();
@@ -39,7 +39,7 @@ impl Binding<'_> {
                 self.remove_element_edits(operation, here);
             }
             if replaces(TypeTag::Counter) {
-                return Ok(Body { counter: here.counter.floors(), ..Body::default() });
+                return Body { counter: here.counter.floors(), ..Body::default() };
             }
         } else if matches!(operation, Operation::AddSibling { .. })
             && (here.has_element_edits() || here.counter.is_live())
@@ -48,16 +48,56 @@ impl Binding<'_> {
             // Edits that have expired would apply to the new value.
             let (dots, counter) = here.edits_before(cutoff);
             self.replace(Part::Type(TypeTag::Set), &dots.collect());
-            return Ok(Body { counter, ..Body::default() });
-        } else if matches!(operation, Operation::SetRemove { .. }) {
-            self.check_array(here)?;
+            return Body { counter, ..Body::default() };
         } else if matches!(operation, Operation::SetClear | Operation::CounterReset)
             && let Some((value, tag)) = self.latest_seen(here).zip(operation.type_tag())
-            && value.is_base_of(tag, &mut self.base_bytes_left)
         {
-            self.remove(Part::Type(TypeTag::Register));
+            let is_latest = value.is_base_of(tag, &mut self.base_bytes_left);
+            self.remove_bases(tag, is_latest, here);
         }
-        Ok(Body::default())
+        Body::default()
+    }
+
+    /// Removes what has expired in the fields that get an expiry mark. An old value would hide the mark, and old edits would count
+    /// again. Returns the floors for that.
+    pub(super) fn restart_expired(&mut self, operation: &Operation, whole: &Object) -> Body {
+        let (observed, mut all) = (self.observed, Body::default());
+        for path in operation.marked_fields() {
+            let cutoff = whole.body.at(path).and_then(|field| field.ended_at(self.mint.hlc.wall()));
+            let Some((cutoff, here)) = cutoff.zip(observed.body.at(path)) else { continue };
+            let (dots, counter) = here.edits_before(cutoff);
+            self.path = path.to_vec();
+            self.replace(Part::Type(TypeTag::Register), &observed.context);
+            if here.elements_since(cutoff).next().is_some() {
+                self.replace(Part::Type(TypeTag::Set), &dots.collect());
+            } else if here.has_element_edits() {
+                self.replace(Part::Type(TypeTag::Set), &observed.context);
+            }
+            let floors = Body { counter, ..Body::default() };
+            all = all.joined(path.iter().rfold(floors, |inner, name| Body::of_field(name.clone(), inner)));
+        }
+        all
+    }
+
+    /// Binds the `edits` of the current place with their expiry mark, which replaces those that were observed.
+    fn expiring_field(&mut self, mark: &Value, edits: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
+        let mut earlier = Context::default();
+        for (dot, entry) in here.register.iter() {
+            if entry.is_expiry_mark() && self.seen.covers(dot) {
+                earlier.insert(dot);
+            }
+        }
+        self.replace(Part::Type(TypeTag::Register), &earlier);
+        let date = std::mem::take(&mut self.mint.hlc);
+        let register = self.write(mark);
+        self.mint.dot.n = self.mint.dot.n.saturating_add(1);
+
+        // An edit that is dated after its own expiry would stay for ever.
+        let passed = mark.expired_at(date.wall());
+        self.mint.hlc = passed.map_or(date, |end| Hlc(0).next(WallTime(end.0.saturating_sub(1))));
+        let body = self.field(edits, here)?;
+        self.mint.hlc = date;
+        Ok(Body { register, ..body })
     }
 
     /// Binds parts whose paths lead through the current place.
@@ -72,7 +112,10 @@ impl Binding<'_> {
                 self.field(parts, here)?
             } else if self.latest_seen(here).is_some_and(Value::has_members) {
                 return Err(BindError::InsideValue);
-            } else if parts.iter().any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register))) {
+            } else if parts
+                .iter()
+                .any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register)) && !part.is_expiry_mark())
+            {
                 self.fields(parts, here)?.joined(self.remove_types_except(TypeTag::Map, here))
             } else {
                 self.remove_placeholder(parts, here);
@@ -86,6 +129,9 @@ impl Binding<'_> {
     /// Binds the parts whose path is the current place: one, or several on a set, of which `SetClear` is the first.
     fn field(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
         let (_, first) = &parts[0];
+        if let Some(mark) = first.value().filter(|_| first.is_expiry_mark() && parts.len() > 1) {
+            return self.expiring_field(mark, &parts[1..], here);
+        }
         let clears = matches!(first, Operation::SetClear | Operation::CounterReset);
         let has_base = self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
         let mut body = match first.type_tag() {
@@ -94,9 +140,9 @@ impl Binding<'_> {
                 self.remove_types_except(tag, here)
             }
             // Other content stays. Validation then refuses an addition, and nothing is lost.
-            Some(TypeTag::Counter | TypeTag::Set) => {
-                if clears && has_base {
-                    self.remove(Part::Type(TypeTag::Register));
+            Some(tag @ (TypeTag::Counter | TypeTag::Set)) => {
+                if clears {
+                    self.remove_bases(tag, has_base, here);
                 }
                 self.remove_placeholder(parts, here);
                 Body::default()
@@ -104,9 +150,6 @@ impl Binding<'_> {
             None => Body::default(),
         };
 
-        if !clears && parts.iter().any(|(_, part)| matches!(part, Operation::SetRemove { .. })) {
-            self.check_array(here)?;
-        }
         for (_, operation) in parts {
             body = body.joined(self.at(operation, here)?);
             self.mint.dot.n = self.mint.dot.n.saturating_add(1);
@@ -117,12 +160,28 @@ impl Binding<'_> {
         Ok(body)
     }
 
+    /// Removes the written values of a counter or set that is cleared, which would otherwise show without their edits. If one of
+    /// them `is_latest`, the other values go, too, because under `lww` it has hidden them.
+    fn remove_bases(&mut self, tag: TypeTag, is_latest: bool, here: &Body) {
+        let mut bases = Context::default();
+        for (dot, entry) in here.register.iter() {
+            if !is_latest && self.seen.covers(dot) && entry.value.is_base_of(tag, &mut self.base_bytes_left) {
+                bases.insert(dot);
+            }
+        }
+        self.replace(Part::Type(TypeTag::Register), if is_latest { self.seen } else { &bases });
+    }
+
     /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
-        let mut seen = here.register.iter().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_emptied());
+        // An expired value stays, or the edits that have expired with it would count again.
+        let wall = self.mint.hlc.wall();
+        let mut seen = here.written().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_expired(wall));
         if seen.next().is_some_and(|(_, entry)| entry.value.is_placeholder())
             && seen.all(|(_, entry)| entry.value.is_placeholder())
-            && parts.iter().any(|(_, part)| part.brings_content())
+            && parts
+                .iter()
+                .any(|(_, part)| part.brings_content() && part.counter_by() != Some(0) && !part.is_expiry_mark())
         {
             self.remove(Part::Type(TypeTag::Register));
         }
@@ -145,18 +204,6 @@ impl Binding<'_> {
         let is_array = write.value().and_then(Value::resembled_type) == Some(TypeTag::Set);
         if is_array || !here.covered_of_type(TypeTag::Set, self.seen).is_empty() {
             self.remove(Part::Type(TypeTag::Set));
-        }
-    }
-
-    /// Checks that the field has no array from which marks can remove nothing.
-    fn check_array(&mut self, here: &Body) -> Result<(), BindError> {
-        let is_array =
-            |value: &&Value| value.resembled_type() == Some(TypeTag::Set) && !value.is_expired(self.mint.hlc.wall());
-        let array = self.latest_seen(here).filter(is_array);
-        if array.is_none_or(|array| array.is_base_of(TypeTag::Set, &mut self.base_bytes_left)) {
-            Ok(())
-        } else {
-            Err(BindError::NotASet)
         }
     }
 

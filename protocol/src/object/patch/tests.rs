@@ -1,13 +1,15 @@
 //! Tests of patches, bases and the marker, on objects alone.
 
+mod lifetimes;
+
 use super::*;
 use crate::causality::{Context, Dot};
 use crate::id::{Actor, KeyspaceId};
 use crate::object::Operation::{CounterReset, Delete, Enable, SetClear};
 use crate::object::gone::{Part, Spot};
 use crate::object::{
-    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, Totals, ValidationError, View, bind, merge,
-    validate,
+    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, OfflineWrite, Totals, ValidationError, View,
+    bind, merge, validate,
 };
 use crate::time::{Day, Hlc, WallTime};
 
@@ -152,6 +154,9 @@ fn counters_sets_and_flags_replace_only_placeholders_on_their_path() {
         assert!(matches!(applied(&base, &delta(2, &patch(&[part]), &base)), Err(ValidationError::WrongType { .. })));
     }
     let after = |some: &[(&str, Operation)]| shown(&concurrently(&base, &[patch(some)]), Conflict::Lww);
+    for zero in ["e", "e.q", "n", "n.q"] {
+        assert_eq!(after(&[(zero, add(0))]), shown(&base, Conflict::Lww));
+    }
     for removal in [remove(1), SetClear, CounterReset, Operation::Disable] {
         assert_eq!(after(&[("e.q", removal.clone()), ("it.q", removal)]), shown(&base, Conflict::Lww));
     }
@@ -185,7 +190,8 @@ fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_fiel
         ("x", "10", [true, false]),
         ("x", "true", [false; 2]),
     ] {
-        for write in [patch(&[(field, put(json))]), update(field, put(json))] {
+        let sibling = update(field, Operation::AddSibling { value: Value::json(json) });
+        for write in [patch(&[(field, put(json))]), update(field, put(json)), sibling] {
             assert_eq!([write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)], expected);
         }
     }
@@ -229,18 +235,46 @@ fn a_number_or_an_array_that_cannot_be_a_base_is_not_lost() {
     {
         assert!(matches!(applied(&base, &delta(2, &patch(refused), &base)), Err(ValidationError::WrongType { .. })));
     }
-    assert_eq!(try_bind(2, &patch(&[("s", remove(1))]), &base), Err(BindError::NotASet));
     let edited = concurrently(&base, &[patch(&[("x", remove(1)), ("y", insert(2)), ("y", remove(1))])]);
     assert_eq!(shown(&edited, Conflict::Lww), "{n:1.5 s:[{}] x:[] y:[2]}");
 }
 
 #[test]
+fn a_refused_edit_names_its_field_and_what_can_be_edited() {
+    for (json, edit, expected) in [
+        ("9223372036854775808", add(1), "a signed 64-bit integer"),
+        ("10.0", add(1), "a signed 64-bit integer without a decimal point"),
+        (r#"["a",null]"#, insert(1), "an array of only strings"),
+        (r#"[1,"1",1.0]"#, remove(1), "an array of only strings"),
+    ] {
+        let base = state(&[whole(&[("m.f", put(json))])]);
+        for edit in [patch(&[("m.f", edit.clone())]), update("m", update("f", edit))] {
+            let error = RequestError::from(applied(&base, &delta(2, &edit, &base)).unwrap_err());
+            assert_eq!(error.code(), "wrong_type");
+            assert!(error.to_string().starts_with(&format!("field `m.f` is not {expected}")), "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_patch_by_a_context_is_refused_only_if_it_resets_a_counter_that_has_changed() {
     let read = state(&[patch(&[("n", add(1))])]);
-    let found = concurrently(&read, &[patch(&[("n", add(1))])]);
+    let found = merge(&read, &delta(1, &patch(&[("n", add(1))]), &read));
     let resets = |operation: Operation| found.resets_unseen(&operation, &read.context);
     assert!(!resets(patch(&[("n", add(1)), ("other", Delete)])));
     assert!([whole(&[]), patch(&[("n", put("1"))]), patch(&[("n.x", add(1))])].into_iter().all(resets));
+}
+
+#[test]
+fn a_write_by_a_context_merges_with_the_additions_of_a_new_writer() {
+    let read = state(&[whole(&[("n", put("9"))]), patch(&[("n", add(1))])]);
+    let found = concurrently(&read, &[patch(&[("n", add(-3))])]);
+    for (operation, expected) in
+        [(patch(&[("n", put("50"))]), "{n:47}"), (whole(&[("n", put("50"))]), "{n:47}"), (Delete, "{n:#-3}")]
+    {
+        let write = Numbered { session: writer(3), number: 1, operation: &operation, seen: Some(&read.context) };
+        assert_eq!(shown(&applied(&found, &write.bind(&found, NOW).unwrap()).unwrap(), Conflict::Lww), expected);
+    }
 }
 
 #[test]
@@ -287,33 +321,32 @@ fn a_fragment_stays_until_all_its_writers_have_ended() {
 }
 
 #[test]
-fn the_marker_expires_with_the_values_of_its_write() {
-    let mut creation = whole(&[("a", put("1")), ("b", put("1"))]);
-    creation.expire_by_default(Some(NOW));
-    let expired = state(&[creation]);
-    assert_eq!(shown(&expired, Conflict::Lww), "absent");
-    let patched = concurrently(&expired, &[patch(&[("b", put("2"))])]);
-    assert_eq!([Conflict::Lww, Conflict::DeleteWins].map(|conflict| shown(&patched, conflict)), ["{b:2}", "absent"]);
+fn clearing_beside_a_later_sibling_of_another_type_takes_the_written_value() {
+    for (json, edit, clear) in [("[1,2]", remove(1), SetClear), ("10", add(-3), CounterReset)] {
+        let edited = state(&[update("f", put(json)), update("f", edit)]);
+        let found = merge(&edited, &delta(2, &update("f", put("true")), &Object::default()));
+        for clear in [update("f", clear.clone()), patch(&[("f", clear)])] {
+            assert_eq!(shown(&concurrently(&found, &[clear]), Conflict::Siblings), "{f:true}");
+        }
+    }
 }
 
 #[test]
-fn an_addition_after_an_expiry_resets_its_own_cell_or_is_noticed() {
-    let mut creation = whole(&[("m.n", put("10"))]);
-    creation.expire_by_default(Some(WallTime(9)));
-    let mut expired = state(&[creation, patch(&[("m.n", add(-1))])]);
-    expired.expire(Conflict::Siblings, WallTime(9));
-    assert_eq!(shown(&expired, Conflict::Siblings), "absent");
-
-    let (dot, total) = (Dot { actor: writer(1), n: 4 }, Some(Totals { p: 5, n: 1 }));
-    let mint = Mint { dot, prev: 3, hlc: Hlc(0).next(WallTime(9)), total };
-    let [blind, read] =
-        [&Object::default(), &expired].map(|seen| bind(&patch(&[("m.n", add(5))]), &mint, seen).unwrap());
-    assert!(expired.is_revived_by(&blind) && !expired.is_revived_by(&read));
-    assert_eq!(shown(&merge(&expired, &read), Conflict::Siblings), "{m:{n:#5}}");
-    let sibling = update("m", update("n", Operation::AddSibling { value: Value::json("50") }));
-    assert_eq!(shown(&concurrently(&expired, &[sibling]), Conflict::Siblings), "{m:{n:50}}");
-    for other_type in [patch(&[("m.n", insert(1))]), update("m", add(1)), add(1)] {
-        assert!(applied(&expired, &delta(2, &other_type, &Object::default())).is_ok());
+fn an_offline_write_also_replaces_what_only_a_lagging_replica_has_in_its_fields() {
+    let lagging = state(&[patch(&[("a", insert(1)), ("b", put("1"))])]);
+    let found = concurrently(&lagging, &[patch(&[("a", put("[2]")), ("b", put("2"))])]);
+    for (operation, expected) in [
+        (Delete, "absent"),
+        (whole(&[("a", put("[3]"))]), "{a:[3]}"),
+        (patch(&[("a", put("[3]"))]), "{a:[3] b:1}"),
+        (patch(&[("a", Delete)]), "{b:1}"),
+        (patch(&[("a", remove(1))]), "{b:1}"),
+    ] {
+        let date = Hlc(0).next(WallTime(9));
+        let write = OfflineWrite { operation: &operation, date, changes: &[Path::new()], session: writer(3) };
+        let removal = write.overtaken(&found, Day::NONE, NOW).unwrap();
+        let delta = merge(&delta(3, &operation, &Object::default()), &removal);
+        assert_eq!(shown(&merge(&lagging, &delta), Conflict::Lww), expected);
     }
 }
 
@@ -383,12 +416,16 @@ fn a_delta_can_hold_the_largest_patch_and_no_more() {
     let removal = Operation::Patch(Patch::new(fields(Delete).collect()).unwrap());
     assert_eq!(shown(&concurrently(&full, std::slice::from_ref(&removal)), Conflict::Lww), "{}");
 
+    let mut marked = Operation::Patch(Patch::whole(fields(insert(1)).collect()).unwrap());
+    marked.expire_by_default(Some(WallTime(9)));
+    let marked = state(&[marked]);
+
     let blind = |operations: &[Operation]| {
         let next = |all: Object, operation| merge(&all, &delta(1, operation, &Object::of_context(all.context.clone())));
         operations.iter().fold(Object::default(), next)
     };
     for forged in [
-        merge(&full, &delta(1, &update("more", Enable), &full)),
+        merge(&marked, &delta(1, &update("more", Enable), &marked)),
         concurrently(&state(&[update("a", Enable)]), &[update("b", Enable)]),
         blind(&[update("a", put("1")), update("a", put("2"))]),
         blind(&[update("a", insert(1)), update("a", insert(1))]),
