@@ -132,7 +132,9 @@ pub async fn close_all_connections() {
     }
     for endpoints in all.iter().filter_map(Weak::upgrade) {
         let endpoints = locked(&endpoints);
-        endpoints.v4.iter().chain(&endpoints.v6).for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b""));
+        for endpoint in endpoints.v4.iter().chain(&endpoints.v6) {
+            endpoint.close(VarInt::from_u32(0), b"");
+        }
     }
 
     // Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take about 100 ms.

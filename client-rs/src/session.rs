@@ -290,7 +290,9 @@ impl Session {
             self.counting.remove(&open.place);
         }
         if verdict != Verdict::Unknown {
-            open.added.iter().for_each(|(path, _)| self.totals.release(&open.place, path));
+            for (path, _) in open.added.iter() {
+                self.totals.release(&open.place, path);
+            }
         }
         if verdict == Verdict::Refused {
             self.take_back(dot.n, &open);

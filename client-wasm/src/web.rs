@@ -8,6 +8,8 @@
 //! one if a keyspace is dropped and created again.
 //! Source: docs/decisions/0024. `npm/src/leader.js` performs the actions.
 
+mod json;
+
 use bytes::Bytes;
 use js_sys::{Array, Math, Uint8Array};
 use shoal_protocol::address::{KeyspaceName, Place};
@@ -21,6 +23,7 @@ use shoal_protocol::time::{Instant, Now, WallTime};
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::*;
 
+use self::json::{list, members};
 use crate::plain::{self, Plain};
 use crate::replica::{
     Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table,
@@ -396,7 +399,9 @@ fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
         let part: Array = given.get(at).unchecked_into();
         let path: Array = part.get(3).unchecked_into();
         let mut fields = Vec::new();
-        (0..path.length()).for_each(|at| fields.push(path.get(at).as_string().unwrap_or_default()));
+        for at in 0..path.length() {
+            fields.push(path.get(at).as_string().unwrap_or_default());
+        }
         parts.push((fields, single(&part, true)?, part.get(4).as_f64().map(|at| WallTime(at as u64))));
     }
     let patch = Patch::with_expiries(&parts, is_whole);
@@ -487,28 +492,6 @@ fn texts<const COUNT: usize>(of: &Array) -> [String; COUNT] {
         at += 1;
         of.get(at - 1).as_string().unwrap_or_default()
     })
-}
-
-fn list<T>(items: impl Iterator<Item = T>, mut write: impl FnMut(T, &mut String)) -> String {
-    let mut out = String::from("[");
-    for (at, item) in items.enumerate() {
-        if at > 0 {
-            out.push(',');
-        }
-        write(item, &mut out);
-    }
-    out.push(']');
-    out
-}
-
-fn members(fields: &[(&str, &str)], out: &mut String) {
-    for (at, (name, value)) in fields.iter().enumerate() {
-        out.push(if at > 0 { ',' } else { '{' });
-        plain::text(name, out);
-        out.push(':');
-        plain::text(value, out);
-    }
-    out.push('}');
 }
 
 /// Makes an error of the package, from its code and a message for users.

@@ -46,7 +46,9 @@ impl Page {
         for action in actions.iter().map(|action| Array::from(&action)) {
             match &*text(&action.get(0)) {
                 "commit" => {
-                    Array::from(&action.get(1)).iter().for_each(|record| self.store(Array::from(&record)));
+                    for record in Array::from(&action.get(1)).iter() {
+                        self.store(Array::from(&record));
+                    }
                     let next = self.engine.committed(true);
                     self.perform(next);
                 }

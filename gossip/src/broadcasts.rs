@@ -123,7 +123,9 @@ mod tests {
     #[test]
     fn news_sent_least_often_goes_first_and_ends_at_its_limit() {
         let mut queue = Broadcasts::default();
-        (1..=3).for_each(|node| queue.add(NodeId(node), false));
+        for node in 1..=3 {
+            queue.add(NodeId(node), false);
+        }
         assert_eq!(take(&mut queue, 1, 2), [1, 2]);
         assert_eq!(take(&mut queue, 1, 2), [3, 1]);
         assert!(!queue.is_urgent(1));

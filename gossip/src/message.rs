@@ -130,7 +130,9 @@ impl Draft {
             Body::Want { nodes } => {
                 debug_assert!(nodes.len() <= WANT_COUNT_MAX);
                 bytes.put_u16(nodes.len() as u16);
-                nodes.iter().for_each(|node| bytes.put_u64(node.0));
+                for node in nodes.iter() {
+                    bytes.put_u64(node.0);
+                }
             }
         }
         Self { bytes, bytes_max: bytes_max.min(BYTES_MAX) }

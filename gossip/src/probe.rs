@@ -239,7 +239,9 @@ mod tests {
     fn probes(count: u64) -> (Probes, ChaCha8Rng) {
         let mut rng = ChaCha8Rng::from_seed([7; 32]);
         let mut probes = Probes::new(0);
-        (0..count).for_each(|node| probes.join(&mut rng, NodeId(node)));
+        for node in 0..count {
+            probes.join(&mut rng, NodeId(node));
+        }
         (probes, rng)
     }
 
@@ -259,7 +261,9 @@ mod tests {
     fn a_member_that_joins_does_not_shift_the_round() {
         let (mut probes, mut rng) = probes(10);
         let mut seen: Vec<_> = (0..5).filter_map(|_| probes.next(&mut rng, |_| true)).collect();
-        (10..15).for_each(|node| probes.join(&mut rng, NodeId(node)));
+        for node in 10..15 {
+            probes.join(&mut rng, NodeId(node));
+        }
         let rest = probes.round.len() - probes.place;
         seen.extend((0..rest).filter_map(|_| probes.next(&mut rng, |_| true)));
         let old: Vec<_> = seen.iter().filter(|node| node.0 < 10).collect();

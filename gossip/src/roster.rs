@@ -191,9 +191,13 @@ impl Roster {
             }
         };
         let (before, after) = (self.records.range(..own.node), self.records.range(own.node..));
-        before.for_each(|(_, record)| add(&record.claim, record.is_described()));
+        for (_, record) in before {
+            add(&record.claim, record.is_described());
+        }
         add(own, true);
-        after.for_each(|(_, record)| add(&record.claim, record.is_described()));
+        for (_, record) in after {
+            add(&record.claim, record.is_described());
+        }
         u64::from_be_bytes(*hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 }

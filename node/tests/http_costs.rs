@@ -66,8 +66,12 @@ fn call(node: SocketAddr, line: &str, body: &Value) -> Value {
 /// Sends a request on all connections at once. Returns the allocations for each.
 fn allocations(connections: &mut [Connection], request: &str) -> usize {
     let region = Region::new(ALLOCATOR);
-    connections.iter_mut().for_each(|connection| connection.send(request));
-    connections.iter_mut().for_each(Connection::receive);
+    for connection in connections.iter_mut() {
+        connection.send(request);
+    }
+    for connection in connections.iter_mut() {
+        connection.receive();
+    }
     let used = region.change();
     (used.allocations + used.reallocations) / connections.len()
 }

@@ -92,7 +92,9 @@ impl Member {
         }
         for addresses in [&mut self.advertise_peer, &mut self.advertise_client] {
             addresses.truncate(ADDRESSES_COUNT_MAX);
-            addresses.iter_mut().for_each(|address| cut(address, ADDRESS_BYTES_MAX));
+            for address in addresses.iter_mut() {
+                cut(address, ADDRESS_BYTES_MAX);
+            }
         }
         self.stores.truncate(STORES_COUNT_MAX);
         self.layouts.truncate(LAYOUTS_COUNT_MAX);

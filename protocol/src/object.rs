@@ -136,7 +136,9 @@ impl Object {
     #[must_use]
     pub fn reach(&self) -> Context {
         let mut reach = self.context.clone();
-        self.gone.iter().for_each(|(_, context)| reach.join(context));
+        for (_, context) in self.gone.iter() {
+            reach.join(context);
+        }
         reach
     }
 
@@ -247,7 +249,9 @@ impl Object {
     /// Copies the values that a merge took from `delta`. They may be slices of a much larger buffer, which an object
     /// that stays in memory must not keep.
     pub fn detach_from(&mut self, delta: &Self) {
-        delta.body.dots().for_each(|dot| self.body.detach(dot));
+        for dot in delta.body.dots() {
+            self.body.detach(dot);
+        }
     }
 
     /// Copies all values, so that the object no longer keeps the bytes that it was decoded from.
@@ -330,7 +334,9 @@ impl Object {
                 context.insert(dot);
             }
         });
-        body.dots().for_each(|dot| context.insert(dot));
+        for dot in body.dots() {
+            context.insert(dot);
+        }
         Self { gone: self.settled_gone().unknown_to(&old.gone), ..Self::new(context, body) }
     }
 

@@ -528,7 +528,9 @@ mod tests {
         let mut by_remove = full.clone();
 
         by_retain.retain(|key, ()| key % RUN_MAX == 0);
-        full.keys().filter(|key| *key % RUN_MAX != 0).for_each(|key| assert!(by_remove.remove(key).is_some()));
+        for key in full.keys().filter(|key| *key % RUN_MAX != 0) {
+            assert!(by_remove.remove(key).is_some());
+        }
 
         for map in [by_retain, by_remove] {
             let capacity: usize = map.more().iter().chain([&map.first]).map(Vec::capacity).sum();

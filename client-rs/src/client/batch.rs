@@ -160,7 +160,9 @@ impl Batch {
         if round.iter().filter_map(|at| verdicts[*at].take_if(has_ended)).count() > 0 {
             self.client.engine.renounce(&session);
             if let Err(error) = self.send_open(round, verdicts).await {
-                verdicts.iter_mut().for_each(|verdict| _ = verdict.get_or_insert_with(|| Err(error.clone())));
+                for verdict in verdicts.iter_mut() {
+                    verdict.get_or_insert_with(|| Err(error.clone()));
+                }
             }
         }
 
@@ -220,7 +222,9 @@ impl Batch {
                 let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
                 let read = read(&session, clock, &item.key, got)?;
                 let snapshot = Snapshot::new(item.key.clone(), read, clock.now().wall);
-                item.operation.iter().try_for_each(|operation| item.key.check_target(&snapshot, operation))?;
+                if let Some(operation) = &item.operation {
+                    item.key.check_target(&snapshot, operation)?;
+                }
                 Ok(snapshot)
             });
             match snapshot {
@@ -289,7 +293,9 @@ impl Batch {
             return self.write_one(*at, verdicts).await.map(|()| later.split_off(1));
         }
 
-        open.iter_mut().for_each(OpenGuard::sending);
+        for guard in open.iter_mut() {
+            guard.sending();
+        }
         let requests = open
             .iter()
             .map(|open| BatchItem::Write(engine.marked(open.operation.request_with_fallback(true))))

@@ -187,7 +187,9 @@ impl Lease {
     /// # Errors
     /// `not_held` if the lease had ended. After other errors the lock is free when the lease ends.
     pub async fn release(mut self) -> Result<(), Error> {
-        self.renewal.take().iter().for_each(JoinHandle::abort);
+        if let Some(task) = self.renewal.take() {
+            task.abort();
+        }
         self.is_released = true;
         detached(release(self.key.clone(), self.fence)).await
     }
@@ -195,7 +197,9 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.renewal.iter().for_each(JoinHandle::abort);
+        if let Some(task) = &self.renewal {
+            task.abort();
+        }
         if !self.is_released
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

@@ -122,7 +122,9 @@ impl SendPermit {
                 None => passed.push(waiter),
             }
         }
-        passed.into_iter().rev().for_each(|waiter| queue.push_front(waiter));
+        for waiter in passed.into_iter().rev() {
+            queue.push_front(waiter);
+        }
         (!riders.is_empty()).then(|| (nested::wrap(&kind.0, Operation::CounterAdd { by }), Riders(riders)))
     }
 }
@@ -144,7 +146,9 @@ impl Drop for SendPermit {
 impl Riders {
     /// Gives each rider the verdict of the sum.
     pub(super) fn end(self, verdict: &Result<Written, Error>) {
-        self.0.into_iter().for_each(|call| _ = call.send(Called::Ended(verdict.clone())));
+        for call in self.0 {
+            _ = call.send(Called::Ended(verdict.clone()));
+        }
     }
 }
 

@@ -315,7 +315,9 @@ impl Scan {
                 }
             } else {
                 let mut batch = scan.client.batch();
-                keys.iter().for_each(|key| batch.operate(key, Operation::Delete));
+                for key in keys.iter() {
+                    batch.operate(key, Operation::Delete);
+                }
                 for error in batch.send().await?.into_iter().filter_map(Result::err) {
                     if !concerns_one_key(&error) {
                         return Err(error);

@@ -42,7 +42,9 @@ mod tests {
     fn the_place_with_the_lowest_date_is_forgotten_first() {
         let place = |n: u64| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: n.to_string().into() };
         let mut ahead = Ahead::default();
-        (1..=PLACES_MAX as u64).rev().for_each(|n| ahead.note(&place(n), Hlc(n)));
+        for n in (1..=PLACES_MAX as u64).rev() {
+            ahead.note(&place(n), Hlc(n));
+        }
         ahead.note(&place(1), Hlc(1_000));
         ahead.note(&place(1), Hlc(5));
         ahead.note(&place(0), Hlc(500));

@@ -168,7 +168,9 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(AbortHandle::abort);
+        for task in self.tasks.iter() {
+            task.abort();
+        }
         self.shared.close();
     }
 }

@@ -220,7 +220,9 @@ impl<S: WatchSender> Watcher<S> {
         if now - failed.since < self.sender.patience(&error) {
             return Ok(());
         }
-        self.failing.values_mut().for_each(|failed| failed.since = now);
+        for failed in self.failing.values_mut() {
+            failed.since = now;
+        }
         Err(error)
     }
 

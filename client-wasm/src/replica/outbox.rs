@@ -166,7 +166,9 @@ impl Outbox {
     pub(super) fn last_writes(&self, place: &Place) -> Vec<WriteId> {
         let open = self.queues.get(place).into_iter().flat_map(|queue| queue.open.iter());
         let mut writes = Vec::new();
-        open.filter_map(|id| self.entries.get(id)).for_each(|entry| writes.extend_from_slice(&entry.writes));
+        for entry in open.filter_map(|id| self.entries.get(id)) {
+            writes.extend_from_slice(&entry.writes);
+        }
         writes.split_off(writes.len().saturating_sub(LAST_WRITES))
     }
 
@@ -274,7 +276,9 @@ impl Outbox {
     /// Returns the joint effect of the entries before `id` on its place.
     pub(super) fn before(&self, id: EntryId) -> Seen {
         let mut before = Seen::default();
-        self.earlier(id).for_each(|earlier| self.fold(earlier, &mut before));
+        for earlier in self.earlier(id) {
+            self.fold(earlier, &mut before);
+        }
         before
     }
 
@@ -324,7 +328,9 @@ impl Outbox {
         if let Some(entry) = self.entries.get_mut(&id) {
             let before = entry.bytes_count();
             let acked = self.queues.get(&entry.place).into_iter().flat_map(|queue| &queue.acked);
-            acked.filter(|(earlier, _)| *earlier < id).for_each(|(_, seen)| entry.acked.merge(seen));
+            for (_, seen) in acked.filter(|(earlier, _)| *earlier < id) {
+                entry.acked.merge(seen);
+            }
             self.bytes_count = self.bytes_count + entry.bytes_count() - before;
         }
         if matches!(stage, Stage::Waiting) {
@@ -418,7 +424,9 @@ impl Outbox {
     pub(super) fn refresh(&mut self, place: &Place) {
         let Some(queue) = self.queues.get(place) else { return };
         let mut overlay = Seen::default();
-        queue.open.iter().for_each(|id| self.fold(*id, &mut overlay));
+        for id in queue.open.iter() {
+            self.fold(*id, &mut overlay);
+        }
         if let Some(queue) = self.queues.get_mut(place) {
             queue.overlay = overlay.object;
         }

@@ -69,8 +69,12 @@ impl Pages {
         let later = bytes[old.end..].to_vec();
         bytes.truncate(old.start);
         if let Some(parts) = &row {
-            parts.iter().for_each(|part| bytes.extend_from_slice(&(part.len() as u32).to_le_bytes()));
-            parts.iter().for_each(|part| bytes.extend_from_slice(part));
+            for part in parts.iter() {
+                bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
+            }
+            for part in parts.iter() {
+                bytes.extend_from_slice(part);
+            }
         }
         bytes.extend_from_slice(&later);
         *hint = old.start;
@@ -212,7 +216,9 @@ mod tests {
                     stored.publish(start.clone(), pages.by_start.get(&start).map_or(&[], |page| page));
                 }
                 let mut found = Vec::new();
-                (0..2).for_each(|name| stored.each_row(&collection(name), |[_, object, _]| found.push(object.to_vec())));
+                for name in 0..2 {
+                    stored.each_row(&collection(name), |[_, object, _]| found.push(object.to_vec()));
+                }
                 prop_assert_eq!(found, model.values().flatten().cloned().collect::<Vec<_>>());
             }
         }
@@ -222,7 +228,9 @@ mod tests {
     fn a_change_rewrites_one_page_of_bounded_size() {
         let place = |key: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![key].into() };
         let mut pages = Pages::default();
-        (0..200).for_each(|key| pages.set(&place(key), Some([&[key], b"old", b""])));
+        for key in 0..200 {
+            pages.set(&place(key), Some([&[key], b"old", b""]));
+        }
         pages.take_changed();
         assert!(pages.by_start.values().all(|page| (PAGE_BYTES_MAX / 3..=PAGE_BYTES_MAX).contains(&page.len())));
 

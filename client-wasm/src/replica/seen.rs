@@ -77,13 +77,17 @@ impl Proofs {
     }
 
     pub(super) fn join(&mut self, other: &Self) {
-        other.0.iter().for_each(|(context, sealed)| self.add(context, sealed));
+        for (context, sealed) in other.0.iter() {
+            self.add(context, sealed);
+        }
     }
 
     /// Returns the events that the proofs cover.
     pub(super) fn proven(&self) -> Context {
         let mut proven = Context::default();
-        self.0.iter().for_each(|(context, _)| proven.join(context));
+        for (context, _) in self.0.iter() {
+            proven.join(context);
+        }
         proven
     }
 

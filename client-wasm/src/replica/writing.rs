@@ -231,7 +231,9 @@ impl Replica {
         let mut bound = promises.bound;
         bound.retain(|(id, dot)| self.outbox.entry(*id).and_then(Entry::dot) == Some(*dot));
         out.extend(self.minter.witness(&bound).map(Effect::Keep));
-        bound.into_iter().for_each(|(id, _)| self.delivery.may_go(id));
+        for (id, _) in bound {
+            self.delivery.may_go(id);
+        }
         for id in promises.ready {
             let is_durable = self.journal.next.bound.iter().all(|(bound, _)| *bound != id);
             if is_durable && self.outbox.entry(id).is_some_and(|entry| entry.is_sessionless() || entry.is_bound()) {

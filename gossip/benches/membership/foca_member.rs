@@ -155,8 +155,12 @@ impl Codec<Name> for Terse {
         put_name(header.src, &mut buf);
         buf.put_u16(header.src_incarnation);
         put_name(header.dst, &mut buf);
-        number.into_iter().for_each(|number| buf.put_u8(number));
-        other.into_iter().for_each(|name| put_name(name, &mut buf));
+        if let Some(number) = number {
+            buf.put_u8(number);
+        }
+        if let Some(name) = other {
+            put_name(name, &mut buf);
+        }
         Ok(())
     }
 

@@ -190,7 +190,9 @@ mod tests {
         wanted.add(Instant(1_000_000), NodeId(0), pause);
         assert_eq!(wanted.to_request.len(), 2);
         wanted.to_request.clear();
-        (0..1000).for_each(|node| wanted.add(Instant(1_000_000), NodeId(node), pause));
+        for node in 0..1000 {
+            wanted.add(Instant(1_000_000), NodeId(node), pause);
+        }
         assert_eq!((wanted.requested.len(), wanted.to_request.len()), (WANT_COUNT_MAX, WANT_COUNT_MAX - 1));
     }
 

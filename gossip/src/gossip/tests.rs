@@ -104,7 +104,9 @@ fn a_met_member_is_reported_changed_then_up_once() {
 #[test]
 fn a_member_that_joins_through_a_seed_and_all_others_learn_of_each_other() {
     let mut network = Network::new(3, 5, |node| gossip(&GossipConfig::default(), node, 0, Instant(0), 3));
-    (1..5).for_each(|other| network.introduce(other, 0));
+    for other in 1..5 {
+        network.introduce(other, 0);
+    }
     assert!(network.run_while(Instant(0) + SECOND * 5, |network| !network.agrees()));
     for list in (0..5).map(|index| network.protocol(index)) {
         assert!(list.members().all(|(known, _)| *known == member(known.node, 0)));
@@ -223,7 +225,9 @@ fn missing_nacks_raise_the_health_score_and_received_nacks_do_not() {
         let mut network = network(5);
         network.kill(4);
         if is_deaf {
-            (1..4).for_each(|other| network.cut(other, 0));
+            for other in 1..4 {
+                network.cut(other, 0);
+            }
         }
         network.run_for(SECOND * 5);
         network.protocol(0).health()
@@ -291,7 +295,9 @@ fn packets_stay_within_the_size_of_their_path() {
 fn news_is_urgent_for_the_number_of_copies_in_the_swim_paper() {
     let limit = |others: u64| {
         let mut list = single();
-        (1..=others).for_each(|node| drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0)))));
+        for node in 1..=others {
+            drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0))));
+        }
         list.retransmit_limit()
     };
     assert_eq!([4, 8, 9, 98, 99].map(limit), [4, 4, 8, 8, 12]);

@@ -31,7 +31,9 @@ impl DescriptionBytes {
         out.put_u32(member.weight);
         for addresses in [&member.advertise_peer, &member.advertise_client] {
             out.put_u8(addresses.len() as u8);
-            addresses.iter().for_each(|address| put_text(&mut out, address));
+            for address in addresses.iter() {
+                put_text(&mut out, address);
+            }
         }
 
         out.put_u8(member.stores.len() as u8);
@@ -39,7 +41,9 @@ impl DescriptionBytes {
             out.put_u64(store.0);
         }
         out.put_u8(member.layouts.len() as u8);
-        member.layouts.iter().for_each(|layout| out.put_u64(layout.0));
+        for layout in member.layouts.iter() {
+            out.put_u64(layout.0);
+        }
 
         out.put_u8(match member.presence {
             Presence::Stays => 0,

@@ -74,7 +74,9 @@ impl Anomaly {
                 }
             }
             network.run_for(self.stopped.min(end.since(network.now())));
-            (0..self.count).for_each(|index| network.release(index));
+            for index in 0..self.count {
+                network.release(index);
+            }
             network.run_for(self.released.min(end.since(network.now())));
         }
         let is_healthy = |index: usize| index >= self.count;

@@ -118,7 +118,9 @@ impl<P: Protocol> Network<P> {
             history: Vec::new(),
             probes: Vec::new(),
         };
-        (0..count).for_each(|index| network.schedule(index));
+        for index in 0..count {
+            network.schedule(index);
+        }
         network
     }
 
@@ -219,10 +221,14 @@ impl<P: Protocol> Network<P> {
         let seat = &mut self.seats[index];
         seat.mode = Mode::Running;
         let (arrivals, departures) = (std::mem::take(&mut seat.arrivals), std::mem::take(&mut seat.departures));
-        departures.into_iter().for_each(|departure| self.depart(index, departure));
+        for departure in departures {
+            self.depart(index, departure);
+        }
         // A resumed process handles its expired timers before it reads its sockets.
         self.wake(index);
-        arrivals.into_iter().for_each(|(from, bytes)| self.arrive(from, index, bytes));
+        for (from, bytes) in arrivals {
+            self.arrive(from, index, bytes);
+        }
     }
 
     pub fn kill(&mut self, index: usize) {

@@ -73,8 +73,16 @@ impl Fault {
     fn begin<P: Protocol>(self, network: &mut Network<P>) {
         match self {
             Self::Partition(count) => network.partition(|index| index < count),
-            Self::Deaf => (1..network.count()).for_each(|other| network.cut(other, 0)),
-            Self::Mute => (1..network.count()).for_each(|other| network.cut(0, other)),
+            Self::Deaf => {
+                for other in 1..network.count() {
+                    network.cut(other, 0);
+                }
+            }
+            Self::Mute => {
+                for other in 1..network.count() {
+                    network.cut(0, other);
+                }
+            }
             Self::OneWay => network.cut(0, 1),
             Self::Flapping => network.partition(|index| index == 0),
             Self::Loss(loss) => network.set_loss(loss),

@@ -115,5 +115,7 @@ fn play(seed: u64) {
 
 #[test]
 fn after_any_faults_all_members_agree_and_stay_in_agreement() {
-    tier::seeds([40, 200, 2_000]).for_each(play);
+    for seed in tier::seeds([40, 200, 2_000]) {
+        play(seed);
+    }
 }

@@ -82,7 +82,9 @@ impl Keys {
             let latency = Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
             let mut of_kind = Measured { latency, errors: 0, time, cpu };
             for (latencies, errors) in loops {
-                latencies.into_iter().for_each(|micros| of_kind.latency.saturating_record(micros));
+                for micros in latencies {
+                    of_kind.latency.saturating_record(micros);
+                }
                 of_kind.errors += errors;
             }
             measured.push(of_kind);

@@ -21,7 +21,9 @@ use crate::{Options, Outcome};
 pub(crate) fn run(options: &Options) -> Outcome<()> {
     let mut pair = replicas(2);
     for rows in rows(options, options.keys)?.chunks(INGEST_ROWS) {
-        pair.sides.iter_mut().for_each(|side| side.load(rows.to_vec()));
+        for side in pair.sides.iter_mut() {
+            side.load(rows.to_vec());
+        }
     }
 
     println!("\n{} keys of {} B\n", options.keys, options.value_bytes);
@@ -31,7 +33,9 @@ pub(crate) fn run(options: &Options) -> Outcome<()> {
     println!("|---:|---:|---:|---:|---:|---:|---:|");
 
     for (run, differences) in (1..).zip(&options.differences) {
-        changes(options, *differences, run)?.iter().for_each(|(key, object)| pair.sides[1].write(key, object));
+        for (key, object) in changes(options, *differences, run)?.iter() {
+            pair.sides[1].write(key, object);
+        }
         for side in 0..2 {
             pair.sides[side].flush();
             pair.sides[side].settle();

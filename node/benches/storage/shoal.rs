@@ -242,7 +242,9 @@ impl System for ShoalStore {
         }
         let is_flush = |effect: &&StoreEffect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_)));
         self.flushes_in_progress += u32::try_from(self.out.iter().filter(is_flush).count()).unwrap_or(u32::MAX);
-        self.out.drain(..).for_each(|effect| self.threads.add(effect));
+        for effect in self.out.drain(..) {
+            self.threads.add(effect);
+        }
         self.threads.submit(self.store.pressure());
     }
 

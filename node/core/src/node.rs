@@ -265,26 +265,35 @@ impl Node {
             rng,
             config,
         };
-        node.cells.iter_mut().for_each(|(_, cell)| cell.belong_to(&node.budget, damaged.len()));
+        for (_, cell) in node.cells.iter_mut() {
+            cell.belong_to(&node.budget, damaged.len());
+        }
         node.repairs.anti_entropy.resume_scrub(&scrub.unwrap_or_default());
-
-        // Begin the work that the stored state calls for.
-        for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
-            node.found_damaged(cell, damaged_records, out);
-        }
-        let cells: Vec<CellId> = node.cells.iter().map(|(cell, _)| cell).collect();
-        if node.config.from_snapshot {
-            node.begin_incarnations(cells.clone(), out);
-        }
-        let mut cx = node.begin_step(now, out);
-        cells.iter().for_each(|cell| node.note_resumed_drop(&mut cx, *cell));
-        node.route(cx);
-        cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
-        node.notify_directory(now, crate::cluster::directory_check::Input::Started, out);
-        node.metadata_changed(now, out);
-        node.describe(now, out);
-        node.notify_metadata(now, MetadataInput::Tick, out);
+        node.begin_work(now, damaged, out);
         Ok(node)
+    }
+
+    /// Begins the work that the stored state calls for. `damaged` counts the damaged WAL records of each store.
+    fn begin_work(&mut self, now: Now, damaged: Vec<usize>, out: &mut Vec<Effect>) {
+        for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
+            self.found_damaged(cell, damaged_records, out);
+        }
+        let cells: Vec<CellId> = self.cells.iter().map(|(cell, _)| cell).collect();
+        if self.config.from_snapshot {
+            self.begin_incarnations(cells.clone(), out);
+        }
+        let mut cx = self.begin_step(now, out);
+        for cell in cells.iter() {
+            self.note_resumed_drop(&mut cx, *cell);
+        }
+        self.route(cx);
+        for cell in cells {
+            self.search_hints(cell, None, out);
+        }
+        self.notify_directory(now, crate::cluster::directory_check::Input::Started, out);
+        self.metadata_changed(now, out);
+        self.describe(now, out);
+        self.notify_metadata(now, MetadataInput::Tick, out);
     }
 
     /// Returns the time to use when this machine's clocks show `now` (docs/design/membership.md#clocks). The
@@ -407,7 +416,9 @@ impl Node {
 
     /// Lets each module do the work that is due.
     fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.worker_ids().for_each(|id| self.handle_in_worker(id, now, Input::Tick, out));
+        for id in self.worker_ids() {
+            self.handle_in_worker(id, now, Input::Tick, out);
+        }
         // A tick makes the cluster metadata check everything, and other modules cause many ticks. So it
         // only gets those that it asked for.
         if self.cluster.metadata.next_deadline().is_some_and(|at| at <= now.instant) {

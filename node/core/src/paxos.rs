@@ -168,7 +168,9 @@ impl<T> Proposer<T> {
             }
             ProposerInput::Tick => self.tick(&mut at),
             ProposerInput::Found(locks) => {
-                locks.into_iter().for_each(|(key, lease)| self.remembered.timers.found(around, key, lease));
+                for (key, lease) in locks {
+                    self.remembered.timers.found(around, key, lease);
+                }
             }
         }
 
@@ -261,7 +263,9 @@ impl<T> Proposer<T> {
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
             self.with_queue(at, &place, |this, at, queue| {
-                queue.take_expired(now).into_iter().for_each(|waiter| this.give_up(at, waiter, queue.unavailable()));
+                for waiter in queue.take_expired(now) {
+                    this.give_up(at, waiter, queue.unavailable());
+                }
                 this.wake(at, queue);
             });
         }
@@ -289,7 +293,9 @@ impl<T> Proposer<T> {
 
         let due = queue.next_deadline();
         if due != queue.timer {
-            queue.timer.into_iter().for_each(|earlier| _ = self.timers.remove(&(earlier, place.clone())));
+            if let Some(earlier) = queue.timer {
+                self.timers.remove(&(earlier, place.clone()));
+            }
             self.timers.extend(due.map(|due| (due, place.clone())));
             queue.timer = due;
         }

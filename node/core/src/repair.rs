@@ -128,7 +128,9 @@ impl Repair {
             RepairInput::Rate(rate) => self.set_rate(rate),
             RepairInput::Lost { peer, partitions } => self.schedule.suspect(now, peer, partitions),
             RepairInput::AntiEntropy(wanted) => {
-                wanted.into_iter().for_each(|(peer, partitions)| self.schedule.hurry(now, peer, partitions));
+                for (peer, partitions) in wanted {
+                    self.schedule.hurry(now, peer, partitions);
+                }
             }
             RepairInput::LostRows(lost) => {
                 self.interrupt_walks(|of| lost.contains(&of) && !Rule::LossesHereEndWalks.is_broken())
@@ -217,13 +219,17 @@ impl Repair {
         self.monitor.stalls.retain(|(_, peer)| peer != node);
         self.schedule.peer_unreachable(node);
         self.give_up_exchanges(|peer| peer == node, out);
-        self.calls.take(|call| call.to == node).iter().for_each(|call| self.on_no_response(call));
+        for call in self.calls.take(|call| call.to == node).iter() {
+            self.on_no_response(call);
+        }
     }
 
     fn store_failed(&mut self, out: &mut Vec<RepairEffect>) {
         let me = self.me;
         self.give_up_exchanges(|_| true, out);
-        self.calls.take(|call| call.to == me).iter().for_each(|call| self.on_no_response(call));
+        for call in self.calls.take(|call| call.to == me).iter() {
+            self.on_no_response(call);
+        }
     }
 
     /// Drops all that was read so far, as `rule` demands.

@@ -394,7 +394,9 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
                     Some(RunningScan { from, tenant, request }) => {
-                        tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
+                        if let Some(tenant) = tenant {
+                            self.scheduler.scan_ended(tenant);
+                        }
                         ReplicaEffect::Respond {
                             to: from,
                             response: pages::response(&request, page, self.store.digest_key()),

@@ -336,7 +336,9 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // Waiting takes milliseconds, and the directory can only be deleted when no node writes to it any
         // more.
-        self.nodes.iter_mut().filter_map(|member| member.running.take()).for_each(RunningServer::kill_blocking);
+        for server in self.nodes.iter_mut().filter_map(|member| member.running.take()) {
+            server.kill_blocking();
+        }
     }
 }
 

@@ -92,7 +92,9 @@ impl Measured {
     pub(super) fn latency(&self) -> Histogram<u64> {
         let mut all = histogram(DIGITS);
         // This cannot fail, because all histograms have the same bounds.
-        self.actions.values().for_each(|latency| all += latency);
+        for latency in self.actions.values() {
+            all += latency;
+        }
         all
     }
 

@@ -210,7 +210,9 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(2);
         let mut of = |distribution: Distribution| {
             let mut met = [0; 1_000];
-            (0..100_000).for_each(|_| met[distribution.choose(1_000, &mut rng) as usize] += 1);
+            for _ in 0..100_000 {
+                met[distribution.choose(1_000, &mut rng) as usize] += 1;
+            }
             met
         };
         assert!(of(Distribution::Uniform).iter().all(|count| (50..150).contains(count)));

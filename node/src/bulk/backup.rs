@@ -183,7 +183,9 @@ fn check_nothing_left_out(keys: &[String]) -> Result<(), Failure> {
     if keys.is_empty() {
         return Ok(());
     }
-    keys.iter().for_each(|key| note(format_args!("note: {key} was left out; `shoal del --blind` deletes it")));
+    for key in keys.iter() {
+        note(format_args!("note: {key} was left out; `shoal del --blind` deletes it"));
+    }
     let objects = plural_as(keys.len(), "object that is", "objects that are");
     Err(Failure::new(INCOMPLETE, format!("the backup lacks {objects} too large to be read"))
         .hint("it has all other keys"))

@@ -136,7 +136,9 @@ async fn copy(
             }
         }
 
-        page.left_out.iter().for_each(|(collection, key)| note_left_out(collection, key));
+        if let Some((collection, key)) = &page.left_out {
+            note_left_out(collection, key);
+        }
         state.complete &= page.complete;
         bar.set_position(state.bytes);
         bar.set_message(plural(state.records, "record"));

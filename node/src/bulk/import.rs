@@ -160,7 +160,9 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
         note("note: import only the corrected rows; a changed file would add all its counters again");
     }
     if let Some(survey) = &import.survey {
-        survey.borrow().notes().iter().for_each(note);
+        for text in survey.borrow().notes().iter() {
+            note(text);
+        }
     }
     report(&args, &counts, out)
 }

@@ -113,13 +113,11 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Set(args) => (set(&client, &args, None).await?, args.wait.wait),
         Command::Leave(args) => {
             // Files that were set aside do not move with the data, and their warning leaves with the node.
-            client
-                .status()
-                .await?
-                .warnings
-                .iter()
-                .filter(|warning| warning.contains("#files-that-were-set-aside"))
-                .for_each(note);
+            for text in
+                client.status().await?.warnings.iter().filter(|warning| warning.contains("#files-that-were-set-aside"))
+            {
+                note(text);
+            }
             let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
             let node = find(&client, &args.node).await?;
             (LayoutChange::Set { node, role, staged: args.stage }, args.wait.wait)
@@ -154,7 +152,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 
 async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Result<(), Failure> {
     let losses = unaccepted_losses(client.status().await?);
-    losses.iter().for_each(note);
+    for text in losses.iter() {
+        note(text);
+    }
     let risk = "consistent keys that are unavailable can go back to older values, and held locks be granted again";
     if !losses.is_empty() && !yes && !confirms(format_args!("Accept this loss permanently? Then {risk}."))? {
         return Err(Failure::usage("nothing was accepted").hint(format_args!("--yes accepts the loss; then {risk}")));

@@ -52,10 +52,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             let client = connect.open().await?;
             let before = client.policy().await;
             client.apply_policy(&policy).await?;
-            before
-                .iter()
-                .flat_map(|before| consequences(before, &policy))
-                .for_each(|text| note(format_args!("note: {text}")));
+            for text in before.iter().flat_map(|before| consequences(before, &policy)) {
+                note(format_args!("note: {text}"));
+            }
             if let Ok(all) = client.list_keyspaces().await {
                 for name in policy.keyspaces().iter().filter(|name| all.iter().all(|info| info.name != **name)) {
                     note(format_args!("note: the keyspace `{name}` does not exist yet"));
@@ -91,7 +90,9 @@ pub(crate) fn read(path: &Path) -> Result<Policy, Failure> {
 }
 
 fn warn(policy: &Policy) {
-    policy.warnings().iter().for_each(|text| note(format_args!("warning: {text}")));
+    for text in policy.warnings().iter() {
+        note(format_args!("warning: {text}"));
+    }
 }
 
 /// Prints a policy in the form that `read` takes, or as JSON.

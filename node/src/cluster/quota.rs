@@ -37,7 +37,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             let mut all = client.set_quota(&scope, bytes).await?;
             all.retain(|info| info.scope == scope);
             // The first round of a new quota runs before the stores have flushed, so its 0 says nothing.
-            all.iter_mut().for_each(|info| info.used_bytes = info.used_bytes.filter(|bytes| *bytes > 0));
+            for info in all.iter_mut() {
+                info.used_bytes = info.used_bytes.filter(|bytes| *bytes > 0);
+            }
             if let Some((_, name)) = scope.to_string().split_once('/')
                 && name.contains('/')
             {

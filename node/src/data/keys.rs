@@ -126,7 +126,9 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
     let Some(snapshot) = read else { return Ok(key.r(1).operate(operation).await?) };
     let there = if conflict.is_lww() { None } else { nested::only(target.views(&snapshot)?, TypeTag::Register)? };
     let written = snapshot.operate(operation).await?;
-    there.iter().for_each(|view| note_removed_content("replaces", view));
+    if let Some(view) = &there {
+        note_removed_content("replaces", view);
+    }
     Ok(written)
 }
 

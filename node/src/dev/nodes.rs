@@ -47,7 +47,9 @@ impl DevNodes {
         if self.children.iter().any(Child::is_running) {
             note("stopping the nodes");
         }
-        self.children.iter_mut().for_each(Child::order_stop);
+        for child in self.children.iter_mut() {
+            child.order_stop();
+        }
         let mut stopped = Ok(());
         for child in &mut self.children {
             stopped = stopped.and(child.stopped(STOP_WITHIN).await);

@@ -443,7 +443,9 @@ impl Store {
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
-        read.suspect.iter().for_each(|key| self.refused(key, out));
+        if let Some(key) = &read.suspect {
+            self.refused(key, out);
+        }
         self.scans.finish(read.id, page);
         self.reveal(events);
     }

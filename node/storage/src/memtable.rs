@@ -395,7 +395,9 @@ mod tests {
     #[test]
     fn bytes_are_counted_right_after_entries_are_split_off() {
         let mut memtable = Memtable::default();
-        (0..40).for_each(|number| join(&mut memtable, 100 + number % 20, number + 1));
+        for number in 0..40 {
+            join(&mut memtable, 100 + number % 20, number + 1);
+        }
         let whole: Vec<_> = memtable.iter().map(|(key, _)| key.clone()).collect();
         let mut parts = Vec::new();
         while !memtable.is_empty() {

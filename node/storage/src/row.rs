@@ -34,7 +34,9 @@ pub(crate) enum SealedKind {
 pub(crate) fn seal(kind: SealedKind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(CHECKSUM_BYTES + body.iter().map(|part| part.len()).sum::<usize>());
     sealed.extend_from_slice(&[0; CHECKSUM_BYTES]);
-    body.iter().for_each(|part| sealed.extend_from_slice(part));
+    for part in body.iter() {
+        sealed.extend_from_slice(part);
+    }
     let sum = checksum(kind, key, &sealed[CHECKSUM_BYTES..]);
     sealed[..CHECKSUM_BYTES].copy_from_slice(&sum);
     sealed

@@ -121,7 +121,9 @@ mod tests {
     #[test]
     fn entries_come_in_the_order_of_their_keys_and_memory_goes_back() {
         let mut table = Table::default();
-        (0..10_000).rev().for_each(|key| _ = table.insert(key, ()));
+        for key in (0..10_000).rev() {
+            table.insert(key, ());
+        }
 
         assert!(table.select(|key, ()| key % 2 == 0).into_iter().map(|(key, ())| *key).eq((0..10_000).step_by(2)));
         assert!(table.extract(|key, ()| *key >= 10).into_iter().map(|(key, ())| key).eq(10..10_000));

@@ -263,7 +263,9 @@ impl Context {
     /// bounds `[lo, hi, lo, hi, ...]`. The floor follows, if there is one.
     pub(crate) fn write(&self, out: &mut Vec<u8>, actors: &ActorTable) {
         write_array(out, actors.len());
-        actors.iter().for_each(|actor| self.write_entry(out, actor));
+        for actor in actors.iter() {
+            self.write_entry(out, actor);
+        }
         self.write_floor(out);
     }
 

@@ -114,7 +114,9 @@ impl Body {
         flag.each_gone(&new.flag, visit);
         let nothing = DotSet::default();
         for (old, new) in [(set, &new.set), (marks, &new.marks)] {
-            old.iter().for_each(|(element, dots)| dots.each_gone(new.get(element).unwrap_or(&nothing), visit));
+            for (element, dots) in old.iter() {
+                dots.each_gone(new.get(element).unwrap_or(&nothing), visit);
+            }
         }
         let nowhere = Self::default();
         for (field, body) in map.iter() {
@@ -198,12 +200,20 @@ impl Body {
         let Self { register, flag, set, marks, counter, map } = self;
         let mut latest = Hlc::default();
         let mut note = |date: Hlc| latest = latest.max(date);
-        register.iter().for_each(|(_, entry)| note(entry.hlc));
-        for dots in set.iter().chain(marks.iter()).map(|(_, dots)| dots).chain([flag]) {
-            dots.iter().for_each(|(_, date)| note(*date));
+        for (_, entry) in register.iter() {
+            note(entry.hlc);
         }
-        counter.iter().for_each(|(_, cell)| note(cell.live_date()));
-        map.iter().for_each(|(_, field)| note(field.hlc_max()));
+        for dots in set.iter().chain(marks.iter()).map(|(_, dots)| dots).chain([flag]) {
+            for (_, date) in dots.iter() {
+                note(*date);
+            }
+        }
+        for (_, cell) in counter.iter() {
+            note(cell.live_date());
+        }
+        for (_, field) in map.iter() {
+            note(field.hlc_max());
+        }
         latest
     }
 
@@ -220,7 +230,9 @@ impl Body {
         if !delta.register.is_empty()
             && let Some((winner, _)) = register::winner(&self.register)
         {
-            self.written().map(|(dot, _)| dot).filter(|dot| *dot != winner).for_each(&mut *visit);
+            for dot in self.written().map(|(dot, _)| dot).filter(|dot| *dot != winner) {
+                visit(dot);
+            }
         }
         for (field, delta) in delta.map.iter() {
             if let Some(here) = self.map.get(field) {
@@ -232,7 +244,9 @@ impl Body {
     /// Calls `visit` with the dot of every register value that lost, nested ones too.
     pub(crate) fn each_lww_loser(&self, visit: &mut dyn FnMut(Dot)) {
         if let Some((winner, _)) = register::winner(&self.register) {
-            self.written().map(|(dot, _)| dot).filter(|dot| *dot != winner).for_each(&mut *visit);
+            for dot in self.written().map(|(dot, _)| dot).filter(|dot| *dot != winner) {
+                visit(dot);
+            }
         }
         for (_, field) in self.map.iter() {
             field.each_lww_loser(visit);

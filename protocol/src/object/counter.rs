@@ -106,7 +106,9 @@ impl Counter {
     /// Creates a counter from cells, without those that are all zero.
     pub(crate) fn from_cells(cells: impl Iterator<Item = (Actor, Cell)>) -> Self {
         let mut counter = Self::default();
-        cells.for_each(|(actor, cell)| counter.insert(actor, cell));
+        for (actor, cell) in cells {
+            counter.insert(actor, cell);
+        }
         counter
     }
 

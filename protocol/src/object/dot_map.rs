@@ -120,7 +120,9 @@ impl<V: Payload> DotMap<V> {
 
     /// Calls `visit` with every dot that is live here and not in `new`.
     pub(crate) fn each_gone(&self, new: &Self, visit: &mut dyn FnMut(Dot)) {
-        self.dots().filter(|dot| !new.contains(*dot)).for_each(visit);
+        for dot in self.dots().filter(|dot| !new.contains(*dot)) {
+            visit(dot);
+        }
     }
 }
 

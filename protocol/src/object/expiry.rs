@@ -95,7 +95,9 @@ impl Object {
 fn collect_expiring(body: &Body, found: &mut Vec<Expiring>) {
     let expiring = |entry: &Entry| Some(Expiring { at: expiry(entry)?, weight: entry.weight() });
     found.extend(body.register.iter().filter_map(|(_, entry)| expiring(entry)));
-    body.map.iter().for_each(|(_, field)| collect_expiring(field, found));
+    for (_, field) in body.map.iter() {
+        collect_expiring(field, found);
+    }
 }
 
 fn has_unswept_mark(body: &Body) -> bool {

@@ -25,15 +25,27 @@ impl View {
     pub(crate) fn each_content_at(&self, path: &[String], visit: &mut dyn FnMut(FieldContent<'_>)) {
         match (self, path.split_first()) {
             (Self::Register { values }, _) => {
-                values.iter().for_each(|value| visit(FieldContent::Value { value, rest: path }))
+                for value in values.iter() {
+                    visit(FieldContent::Value { value, rest: path });
+                }
             }
-            (Self::Conflict(views), _) => views.iter().for_each(|view| view.each_content_at(path, visit)),
+            (Self::Conflict(views), _) => {
+                for view in views.iter() {
+                    view.each_content_at(path, visit);
+                }
+            }
             (Self::Map(fields), Some((field, rest))) => {
-                fields.get(field).into_iter().flatten().for_each(|view| view.each_content_at(rest, visit));
+                for view in fields.get(field).into_iter().flatten() {
+                    view.each_content_at(rest, visit);
+                }
             }
             (Self::Map(_), None) => visit(FieldContent::Map),
             (Self::Flag(_), None) => visit(FieldContent::Flag),
-            (Self::Set(elements), None) => elements.iter().for_each(|element| visit(FieldContent::Element(element))),
+            (Self::Set(elements), None) => {
+                for element in elements.iter() {
+                    visit(FieldContent::Element(element));
+                }
+            }
             (Self::Counter(sum), None) => visit(FieldContent::Counter(*sum)),
             (Self::Absent, _) | (Self::Flag(_) | Self::Set(_) | Self::Counter(_), Some(_)) => {}
         }
@@ -45,7 +57,9 @@ impl Object {
     pub(crate) fn each_content_at(&self, path: &[String], visit: &mut dyn FnMut(FieldContent<'_>)) {
         let (mut body, mut rest) = (&self.body, path);
         loop {
-            body.register.iter().for_each(|(_, entry)| visit(FieldContent::Value { value: &entry.value, rest }));
+            for (_, entry) in body.register.iter() {
+                visit(FieldContent::Value { value: &entry.value, rest });
+            }
             let Some((field, below)) = rest.split_first() else { break };
             let Some(inner) = body.map.get(field) else { return };
             (body, rest) = (inner, below);
@@ -57,6 +71,8 @@ impl Object {
         if body.counter.is_live() {
             visit(FieldContent::Counter(body.counter.value()));
         }
-        body.set.iter().for_each(|(element, _)| visit(FieldContent::Element(element)));
+        for (element, _) in body.set.iter() {
+            visit(FieldContent::Element(element));
+        }
     }
 }

@@ -138,9 +138,9 @@ impl Gone {
         let is_known =
             |spot: &Spot, context: &Context| old.spots.get(spot).is_some_and(|known| known.covers_all(context));
         let mut unknown = Self::default();
-        self.iter()
-            .filter(|(spot, context)| !is_known(spot, context))
-            .for_each(|(spot, context)| unknown.add(spot, context));
+        for (spot, context) in self.iter().filter(|(spot, context)| !is_known(spot, context)) {
+            unknown.add(spot, context);
+        }
         unknown
     }
 

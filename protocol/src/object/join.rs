@@ -84,7 +84,9 @@ pub(crate) trait DotStore: Default {
         if !context.floor().is_none() || self.dots().take(ranges_count + 1).count() <= ranges_count {
             // `collect` would ask a chain of iterators for one dot at a time, which costs several times as much.
             let mut covered = Vec::new();
-            self.dots().filter(|dot| context.covers(*dot)).for_each(|dot| covered.push(dot));
+            for dot in self.dots().filter(|dot| context.covers(*dot)) {
+                covered.push(dot);
+            }
             return covered;
         }
         let ranges = context.ranges().map(|(actor, lo, hi)| (Dot { actor, n: lo + 1 }, Dot { actor, n: hi }));

@@ -68,7 +68,9 @@ fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
         }
     }
     if body.map.marks_count() > 0 {
-        body.map.iter().for_each(|(name, field)| collect_idle(field, path_bytes + name.len(), found));
+        for (name, field) in body.map.iter() {
+            collect_idle(field, path_bytes + name.len(), found);
+        }
     }
 }
 

@@ -239,7 +239,11 @@ impl Operation {
         match self {
             Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => change(value),
             Self::MapUpdate { operation, .. } => operation.change_values(change),
-            Self::Patch(patch) => patch.parts.iter_mut().for_each(|(_, part)| part.change_values(change)),
+            Self::Patch(patch) => {
+                for (_, part) in patch.parts.iter_mut() {
+                    part.change_values(change);
+                }
+            }
             Self::Delete
             | Self::Enable
             | Self::Disable

@@ -685,7 +685,9 @@ mod tests {
             if validated.is_empty() {
                 return object;
             }
-            validated.iter().for_each(|delta| object.merge_into(delta));
+            for delta in validated.iter() {
+                object.merge_into(delta);
+            }
         }
         panic!("the object grows without end");
     }
@@ -743,7 +745,9 @@ mod tests {
             delta(1, n, &Operation::MapUpdate { field: n.to_string(), operation }, &Object::default())
         };
         let mut object = write(1, 10_000);
-        (2..100).for_each(|n| object.merge_into(&write(n, 1)));
+        for n in 2..100 {
+            object.merge_into(&write(n, 1));
+        }
 
         let grown = grow_concurrently(object, &limits, |object, n| exchange(object, write(n - 1, 10_000)));
         assert!(grown.weight() < 2 * limits.object_bytes_max);
@@ -853,7 +857,9 @@ mod tests {
 
     /// Returns `delta` with `count` more gaps of `session`.
     fn with_gaps(mut delta: Object, session: u64, count: u64) -> Object {
-        (1..=count).for_each(|n| delta.context.insert(Dot { actor: Actor::session(20_000, session), n: 10 * n }));
+        for n in 1..=count {
+            delta.context.insert(Dot { actor: Actor::session(20_000, session), n: 10 * n });
+        }
         delta
     }
 
@@ -971,9 +977,9 @@ mod tests {
         seen.insert_range(Actor::session(20_000, 1), 0, 1 << 40);
         let read = Object::of_context(seen);
         let mut row = Object::default();
-        (1..1_000).for_each(|n| {
-            row.merge_into(&delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &read))
-        });
+        for n in 1..1_000 {
+            row.merge_into(&delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &read));
+        }
 
         for round in 0..8 {
             let gaps = (1..=100).map(|n| Dot { actor: Actor::session(20_000, 1), n: 2 * (100 * round + n) });

@@ -125,7 +125,9 @@ fn work(object: &Object, delta: &Object, object_bytes_max: usize) -> (u64, u64) 
 fn a_delete_that_is_refused_for_its_gaps_does_not_look_at_the_content() {
     let set = object(0, 5_000);
     let mut context = set.context().clone();
-    (1..100).for_each(|n| context.insert(Dot { actor: OTHER, n: 2 * n }));
+    for n in 1..100 {
+        context.insert(Dot { actor: OTHER, n: 2 * n });
+    }
     let delete = Object::of_context(context);
     let many = steps(|| assert!(validate(&set, &delete, &Limits::default(), NOW).is_err()));
     let few = steps(|| assert!(validate(&Object::default(), &delete, &Limits::default(), NOW).is_err()));

@@ -97,7 +97,11 @@ fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> 
     let Ok(json) = str::from_utf8(json).map(json::well_formed) else { return false };
     let Some(found) = values_at(&json, path).or_else(|| values_past_huge_numbers(&json, path)) else { return false };
 
-    let mut scalar = |json: &str| Term::from_valid_json(json).into_iter().for_each(&mut *visit);
+    let mut scalar = |json: &str| {
+        if let Some(term) = Term::from_valid_json(json) {
+            visit(term);
+        }
+    };
     for value in &found {
         if value.starts_with('[') {
             // The search has found the array to be valid.

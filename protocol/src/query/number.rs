@@ -37,7 +37,9 @@ impl Number {
         bytes[..HEAD_BYTES].copy_from_slice(&head.to_be_bytes());
         bytes.push(0);
         if json.starts_with('-') {
-            bytes.iter_mut().for_each(|byte| *byte = !*byte);
+            for byte in bytes.iter_mut() {
+                *byte = !*byte;
+            }
         }
         Self(bytes.into())
     }

@@ -123,7 +123,9 @@ async fn live_through(
     }))
     .await;
     let (mut metrics, calls) = (work.history().metrics(), shared.calls.into_inner().unwrap());
-    calls.endings().for_each(|ending| *metrics.entry(ending.into()).or_default() += 1);
+    for ending in calls.endings() {
+        *metrics.entry(ending.into()).or_default() += 1;
+    }
     let report = Report { metrics, findings: [work.findings(), calls.findings()].concat() };
     if !report.findings.is_empty() {
         println!("data and logs of the nodes are in {}", servers.keep_files().display());

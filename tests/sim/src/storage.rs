@@ -346,7 +346,9 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
     rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open twice: {error}"));
     rig.settle();
     check_objects(&mut rig, history, what);
-    (0..KEYS_COUNT).for_each(|number| rig.check_index(&key(number), what));
+    for number in 0..KEYS_COUNT {
+        rig.check_index(&key(number), what);
+    }
 
     let blob = rig.recovered.blobs.get("state").map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
     assert!((history.blobs_persisted..=history.blobs_requested).contains(&blob), "{what}: blob {blob}");

@@ -58,7 +58,9 @@ impl Replicas {
         let sides = (0..count).map(|index| Side::open(index, SimDisk::default(), settings, &mut dice)).collect();
         let in_flight = Vec::new();
         let mut replicas = Self { sides, dice, wire_bytes: 0, loss_percent: 0, tamper: |_| {}, partitions, in_flight };
-        (0..count).for_each(|index| replicas.hold(index, false));
+        for index in 0..count {
+            replicas.hold(index, false);
+        }
         replicas
     }
 
@@ -72,7 +74,9 @@ impl Replicas {
 
     /// Lets a side reach the others, so that it soon begins an exchange with each.
     pub fn connect(&mut self, index: usize) {
-        self.others(index).for_each(|node| self.sides[index].tell(RepairInput::PeerUp(node)));
+        for node in self.others(index) {
+            self.sides[index].tell(RepairInput::PeerUp(node));
+        }
     }
 
     /// Replaces a side by a new process on this disk, without the others noticing.
@@ -84,7 +88,9 @@ impl Replicas {
         self.hold(index, false);
 
         // Responses to the earlier process have no connection any more.
-        self.sides.iter_mut().for_each(Side::settle);
+        for side in self.sides.iter_mut() {
+            side.settle();
+        }
         self.collect();
         self.in_flight.retain(|(to, message)| match message {
             WalkMessage::Request((from, _), ..) => *from != index,
@@ -134,7 +140,9 @@ impl Replicas {
     }
 
     fn collect(&mut self) {
-        self.sides.iter_mut().for_each(|side| self.in_flight.append(&mut side.outbox));
+        for side in self.sides.iter_mut() {
+            self.in_flight.append(&mut side.outbox);
+        }
     }
 
     fn others(&self, index: usize) -> impl Iterator<Item = NodeId> + use<> {

@@ -24,7 +24,11 @@ use self::code::{Code, Token};
 fn main() -> ExitCode {
     match check_repository() {
         Ok(found) if found.is_empty() => return ExitCode::SUCCESS,
-        Ok(found) => found.iter().for_each(|finding| println!("{finding}")),
+        Ok(found) => {
+            for finding in found.iter() {
+                println!("{finding}");
+            }
+        }
         Err(error) => eprintln!("tidy: cannot read the repository in the current directory: {error}"),
     }
     ExitCode::FAILURE
@@ -74,6 +78,7 @@ fn check(file: &File<'_>) -> Vec<Finding> {
             shape::opens_with_header,
             shape::is_short,
             shape::has_no_tuple_parameters,
+            shape::has_no_for_each,
             names::file_is_named_for_a_noun,
             names::uses_the_fields_words,
             names::types_and_getters_are_plain,

@@ -47,6 +47,12 @@ pub(super) fn has_no_tuple_parameters(file: &File<'_>) -> Vec<Finding> {
     found
 }
 
+/// Finds `.for_each`, which hides whether a side effect is repeated or conditional.
+pub(super) fn has_no_for_each(file: &File<'_>) -> Vec<Finding> {
+    let calls = file.tokens.windows(2).filter(|pair| matches!([pair[0].text, pair[1].text], ["." | "::", "for_each"]));
+    calls.map(|pair| file.finding(pair[1].line, "`for_each`: use `for`, or `if let` for an `Option`")).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::rules_broken;
@@ -73,5 +79,12 @@ mod tests {
         let broken = |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
         assert_eq!(broken("fn f((a, b): (A, B), C { c }: C, &(d, e): &(D, E)) {}"), 2);
         assert_eq!(broken("fn f(State(a): State<A>, pair: (B, C)) { g(|x, (a, b): (A, B)| a); }"), 0);
+    }
+
+    #[test]
+    fn for_each_is_found_but_not_try_for_each() {
+        let broken = |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
+        assert_eq!(broken("fn f() { a.iter().for_each(g); Iterator::for_each(b, g); }"), 2);
+        assert_eq!(broken("fn f() -> R { a.iter().try_for_each(g) }"), 0);
     }
 }

@@ -187,7 +187,9 @@ async fn phase(mix: Mix, connections: &[Connection], keys_count: &Rc<Cell<u32>>,
     let errors = Cell::new(0);
     while let Some(done) = clients.join_next().await {
         let done = done?;
-        done.latencies.into_iter().for_each(|micros| latency.saturating_record(micros));
+        for micros in done.latencies {
+            latency.saturating_record(micros);
+        }
         errors.set(errors.get() + done.errors);
     }
     let time = start.elapsed();

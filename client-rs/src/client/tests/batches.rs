@@ -24,7 +24,9 @@ async fn a_put_that_is_dated_again_does_not_overtake_a_later_one_of_its_batch() 
     let key = client.keyspace("cache").await.unwrap().key("k").unwrap();
     cluster.script("a", &[Act::SayForItem(RequestError::Superseded { hlc: Hlc(1) })]);
     let mut batch = client.batch();
-    (1..=2).for_each(|byte| batch.operate(&key, Operation::Put { value: crate::value::bytes(vec![byte]) }));
+    for byte in 1..=2 {
+        batch.operate(&key, Operation::Put { value: crate::value::bytes(vec![byte]) });
+    }
     batch.send().await.unwrap();
 
     let last = cluster.log().pop().unwrap().1;

@@ -217,7 +217,9 @@ fn a_write_over_a_quota_is_kept_beyond_its_session_and_delivered_when_there_is_r
         let kept = write(&mut browser, vote("a"));
         fail(&mut server, &mut browser, false, over_quota());
         browser.now.wall.0 += days * DAY_MS;
-        (0..3).for_each(|_| fail(&mut server, &mut browser, false, over_quota()));
+        for _ in 0..3 {
+            fail(&mut server, &mut browser, false, over_quota());
+        }
         assert_eq!(shown(&browser), r#"{"a":true,"n":6}"#);
 
         browser.settle(&mut server);
@@ -230,7 +232,9 @@ fn a_write_over_a_quota_is_kept_beyond_its_session_and_delivered_when_there_is_r
 fn writes_over_a_quota_do_not_hold_up_the_delete_of_their_document() {
     let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
     let writes = [vote("a"), vote("b"), Operation::Delete].map(|operation| write(&mut browser, operation));
-    (0..2).for_each(|_| fail(&mut server, &mut browser, false, over_quota()));
+    for _ in 0..2 {
+        fail(&mut server, &mut browser, false, over_quota());
+    }
     browser.settle_store();
     assert!(browser.deliver(&mut server) && server.object(&note()).is_vacant());
     assert!(writes.iter().all(|write| browser.outcomes[write] == [Outcome::Durable, Outcome::Acked]));

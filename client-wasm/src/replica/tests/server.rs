@@ -145,7 +145,9 @@ impl Server {
 
     fn open(&self, place: &Place, contexts: &[EncodedContext]) -> Context {
         let mut presented = Context::default();
-        contexts.iter().for_each(|context| presented.join(&context.open(&self.keys, place).unwrap()));
+        for context in contexts.iter() {
+            presented.join(&context.open(&self.keys, place).unwrap());
+        }
         presented
     }
 

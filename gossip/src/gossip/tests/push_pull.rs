@@ -5,7 +5,9 @@ use super::*;
 #[test]
 fn down_in_another_members_list_leads_to_a_probe_and_not_to_a_verdict() {
     let mut list = single();
-    (1..=9).for_each(|node| drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0)))));
+    for node in 1..=9 {
+        drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0))));
+    }
     let down = (Claim::new(NodeId(7), Liveness::Down, version(7, 3)), None);
     let bytes = said(Liveness::Alive, 2, 0, &Body::Claims, &[down]);
     handle(&mut list, Instant(0), Input::Message { from: NodeId(2), bytes });
@@ -18,7 +20,9 @@ fn down_in_another_members_list_leads_to_a_probe_and_not_to_a_verdict() {
 #[test]
 fn a_list_with_a_live_member_as_down_gets_the_alive_claim_back() {
     let mut list = single();
-    (1..=3).for_each(|node| drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0)))));
+    for node in 1..=3 {
+        drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0))));
+    }
     let theirs = [(1, Liveness::Alive), (3, Liveness::Down)];
     let theirs = theirs.map(|(node, state)| (Claim::new(NodeId(node), state, version(node, 0)), None));
     let bytes = said(Liveness::Alive, 2, 0, &Body::Claims, &theirs);

@@ -327,7 +327,9 @@ mod tests {
     fn a_module_whose_items_run_singly_keeps_its_turn_for_an_iteration() {
         let mut queue = CpuQueue { cautious_until: Instant(9), ..CpuQueue::new(Meter::default()) };
         let sources = [1, 1, 1, 2, 3].map(|now| {
-            "ab".chars().for_each(|source| queue.push(HOG, source));
+            for source in "ab".chars() {
+                queue.push(HOG, source);
+            }
             queue.begin(Instant(now), true);
             queue.pop().unwrap().1
         });
@@ -340,7 +342,9 @@ mod tests {
         queue.push(Tenant::BACKGROUND, ());
         quantum.spend(HOG, 2 * ITEM_BYTES);
         quantum.spend(LIGHT, 0);
-        (0..2).for_each(|_| queue.took(4 * SLICE, &mut quantum));
+        for _ in 0..2 {
+            queue.took(4 * SLICE, &mut quantum);
+        }
         assert_eq!([HOG, LIGHT].map(|tenant| Duration::from_nanos(queue.tickets.debt(tenant))), [3 * SLICE, SLICE]);
     }
 }

@@ -103,7 +103,9 @@ impl GroupEdit<'_> {
                 if invitations.values().any(|open| admits(open, removed, *user)) {
                     removed.insert(0, *user);
                     invitations.retain(|_, open| open.removals_count < REMOVALS_COUNT_MAX);
-                    invitations.values_mut().for_each(|open| open.removals_count += 1);
+                    for open in invitations.values_mut() {
+                        open.removals_count += 1;
+                    }
                 }
             }
             GroupChange::Leave => _ = members.remove(&self.by.ok_or(GroupRefusal::UnknownMember)?),
@@ -262,7 +264,9 @@ mod tests {
         let member = GroupMember { role: name, inviter: Some(UserId(id(0))) };
         group.members.extend((1..MEMBERS_COUNT_MAX).map(|user| (UserId(id(user)), member.clone())));
         group.removed = vec![UserId(id(1_000)); usize::from(REMOVALS_COUNT_MAX)];
-        group.invitations.values_mut().for_each(|open| open.removals_count = REMOVALS_COUNT_MAX);
+        for open in group.invitations.values_mut() {
+            open.removals_count = REMOVALS_COUNT_MAX;
+        }
 
         assert!(group.encode().bytes.len() <= VERSIONED_BYTES_MAX);
         let refusal = |change| apply(Some(&group.encode()), &change, NOW).unwrap_err();

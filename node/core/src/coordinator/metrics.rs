@@ -108,7 +108,9 @@ impl Times {
     }
 
     fn add(&mut self, other: &Self) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(count, added)| *count += added);
+        for (count, added) in self.counts.iter_mut().zip(other.counts) {
+            *count += added;
+        }
         self.sum += other.sum;
     }
 
@@ -141,7 +143,9 @@ mod tests {
     fn a_time_is_in_the_first_bucket_whose_bound_it_does_not_exceed() {
         let mut times = Times::default();
         let noted = [0, 250, 251, 8_192_000, 8_192_001].map(Duration::from_micros);
-        noted.into_iter().for_each(|took| times.note(took));
+        for took in noted {
+            times.note(took);
+        }
         let filled: Vec<_> = times.buckets().filter(|(_, count)| *count > 0).collect();
         let bounds = [250, 500, 8_192_000].map(|us| Some(Duration::from_micros(us)));
         assert_eq!(filled, [(bounds[0], 2), (bounds[1], 1), (bounds[2], 1), (None, 1)]);

@@ -221,7 +221,9 @@ impl Cells {
             sum.purged.bytes += cell.store().freed().bytes;
             sum.memory.add(&cell.store().memory());
             sum.repaired.add(cell.repaired());
-            cell.store().row_stats().indexes.values().for_each(|stats| sum.indexes.add(stats));
+            for stats in cell.store().row_stats().indexes.values() {
+                sum.indexes.add(stats);
+            }
             for (keyspace, counts) in &cell.store().row_stats().keyspaces {
                 sum.keyspaces.entry(*keyspace).or_default().add(counts);
             }

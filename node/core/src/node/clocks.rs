@@ -339,12 +339,16 @@ mod tests {
         for has_reconnected in [false, true] {
             let mut clocks = clocks(&[1_000_000, 1_000_000]);
             if has_reconnected {
-                [2, 3].into_iter().for_each(|node| clocks.forget(NodeId(node)));
+                for node in [2, 3] {
+                    clocks.forget(NodeId(node));
+                }
             }
             let mut hear_late = |after: Duration| {
                 let report =
                     ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None, trusted: None };
-                [2, 3].into_iter().for_each(|node| clocks.heard(NodeId(node), report, now(0).instant + after));
+                for node in [2, 3] {
+                    clocks.heard(NodeId(node), report, now(0).instant + after);
+                }
                 clocks.is_off_by_ms()
             };
             assert_eq!(hear_late(LATE_FOR / 2), None);

@@ -45,7 +45,9 @@ impl Node {
         input: directory_check::Input<'_, PeerTag>,
         out: &mut Vec<Effect>,
     ) {
-        self.worker_ids().for_each(|id| self.directory_check.take_acks(&mut self.workers.get_mut(id).acked));
+        for id in self.worker_ids() {
+            self.directory_check.take_acks(&mut self.workers.get_mut(id).acked);
+        }
         let mut effects = Vec::new();
         let view = directory_view(&self.config, &self.cluster, &self.cells);
         self.directory_check.handle(now.instant, &view, input, &mut effects);
@@ -95,7 +97,9 @@ impl Node {
                 self.restart_walks(now, out);
                 let is_intact = self.cells.is_intact;
                 self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable, is_intact }, out);
-                (1..self.cells.count()).for_each(|cell| self.renew_again(CellId(cell), out));
+                for cell in 1..self.cells.count() {
+                    self.renew_again(CellId(cell), out);
+                }
             }
         }
         self.describe(now, out);

@@ -36,7 +36,9 @@ impl Node {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, cx.now.instant, self.own_stores());
         self.tombstone_gc.handle(&view, input, &mut effects);
-        effects.into_iter().for_each(|effect| self.perform_gc(cx, effect));
+        for effect in effects {
+            self.perform_gc(cx, effect);
+        }
     }
 
     fn perform_gc(&mut self, cx: &mut StepContext<'_>, effect: gc::Effect) {

@@ -85,7 +85,9 @@ impl Node {
     pub(super) fn indexes_report(&self, keyspace: KeyspaceId) -> PeerResponse {
         let progress = |index: &Index| {
             let mut sum = IndexStats::default();
-            self.cells.iter().for_each(|(_, cell)| sum.add(&cell.store().index_stats(keyspace, index.id)));
+            for (_, cell) in self.cells.iter() {
+                sum.add(&cell.store().index_stats(keyspace, index.id));
+            }
             (index.id, sum.progress())
         };
         PeerResponse::Indexes(self.cluster.metadata.indexes(keyspace).iter().map(progress).collect())

@@ -163,7 +163,9 @@ impl Node {
         let (now, out) = (cx.now, &mut *cx.out);
         let response = match request {
             NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced, trusted_wall } => {
-                synced.iter().for_each(|synced| self.directory_check.note_synced(synced));
+                if let Some(synced) = &synced {
+                    self.directory_check.note_synced(synced);
+                }
                 let report = ClockReport { wall, agreed: agreed_wall, trusted: trusted_wall };
                 self.cluster.peers.clocks.heard(peer.from, report, now.instant);
                 self.follow_clocks(now.instant);
@@ -355,7 +357,9 @@ mod tests {
             StoreDone::Loaded { rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }], at: RowsAt::default() },
         );
 
-        (0..4_096).for_each(|_| rig.peer_request(bind.clone()));
+        for _ in 0..4_096 {
+            rig.peer_request(bind.clone());
+        }
         assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
         assert_eq!(rig.refusals.last(), Some(&Refusal::overloaded(Resource::Requests)));
     }

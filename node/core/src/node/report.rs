@@ -61,7 +61,9 @@ impl Node {
         if warnings.is_empty() {
             tracing::info!("repair is no longer stalled");
         }
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in warnings.iter() {
+            tracing::warn!("{warning}");
+        }
     }
 
     /// Asks all nodes about a topic, on behalf of a client.

@@ -123,7 +123,9 @@ impl Node {
 
     /// Takes all workers back, and does the work that they have passed.
     pub fn take_back(&mut self, now: Now, workers: Vec<Worker>, out: &mut Vec<Effect>) {
-        workers.into_iter().for_each(|worker| self.put_back(worker));
+        for worker in workers {
+            self.put_back(worker);
+        }
         self.do_passed_work(now, self.worker_ids(), out);
         self.conclude(now, out);
     }
@@ -166,7 +168,9 @@ impl Node {
         run: impl Fn(&mut WorkerRun<'_>, &mut StepContext<'_>),
     ) {
         let mut cx = self.begin_step(now, out);
-        self.worker_ids().for_each(|id| self.in_worker(id, |worker| run(worker, &mut cx)));
+        for id in self.worker_ids() {
+            self.in_worker(id, |worker| run(worker, &mut cx));
+        }
         self.route(cx);
     }
 

@@ -96,7 +96,9 @@ mod tests {
     fn a_principal_that_floods_the_cache_pushes_out_its_own_oldest_entries() {
         let mut cache = FairCache::new(10);
         cache.insert(Tenant::of(1), 0, "lease", 1);
-        (1..100).for_each(|key| cache.insert(Tenant::of(2), key, "flood", 1));
+        for key in 1..100 {
+            cache.insert(Tenant::of(2), key, "flood", 1);
+        }
 
         let kept: Vec<u32> = (0..100).filter(|key| cache.get(key).is_some()).collect();
         assert_eq!(kept, [0, 91, 92, 93, 94, 95, 96, 97, 98, 99]);
@@ -120,7 +122,9 @@ mod tests {
     fn many_small_subjects_push_out_only_the_entries_of_their_credential() {
         let mut cache = FairCache::new(10);
         cache.insert(Tenant::of(1), 0, (), 3);
-        (1..100).for_each(|subject| cache.insert(Tenant { subject, ..Tenant::of(2) }, subject, (), 1));
+        for subject in 1..100 {
+            cache.insert(Tenant { subject, ..Tenant::of(2) }, subject, (), 1);
+        }
         assert!(cache.get(&0).is_some());
     }
 }

@@ -137,7 +137,9 @@ mod tests {
         assert!(begin(1, 100).is_none());
         let other = begin(2, 100).expect("the other client is admitted");
 
-        open.into_iter().chain([other]).for_each(|(request_id, _)| _ = votes.end(request_id));
+        for (request_id, _) in open.into_iter().chain([other]) {
+            _ = votes.end(request_id);
+        }
         assert_eq!(votes.loads[&NodeId(1)], Shares::default());
     }
 

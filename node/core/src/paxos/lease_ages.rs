@@ -94,7 +94,9 @@ mod tests {
         let (reader, contender) = (1, 2);
         assert!(!has_ended(0, 0, reader) && !has_ended(500, 0, contender));
 
-        (1..=BYTES_MAX / ENTRY_BYTES).for_each(|key| _ = has_ended(600, key, reader));
+        for key in 1..=BYTES_MAX / ENTRY_BYTES {
+            _ = has_ended(600, key, reader);
+        }
         assert!(!has_ended(900, 0, reader) && !has_ended(1_000, 0, contender));
         assert!(has_ended(1_100, 0, contender));
     }

@@ -105,7 +105,9 @@ impl Draft {
         let outcome = decide(self)?;
         if outcome.is_ok() || !Rule::RefusalsAreStored.is_broken() {
             let stored_results = &mut self.state.ledger.stored_results;
-            earlier.into_iter().for_each(|at| _ = stored_results.remove(at));
+            if let Some(at) = earlier {
+                stored_results.remove(at);
+            }
             let at = stored_results.partition_point(|stored| stored.idempotency_key.stamp <= idempotency_key.stamp);
             stored_results.insert(at, StoredResult { idempotency_key, digest, outcome });
         }
@@ -254,7 +256,9 @@ mod tests {
     #[test]
     fn an_idempotency_key_that_is_too_old_or_too_far_ahead_is_told_a_stamp_that_fits() {
         let mut first = draft();
-        (1..=5).for_each(|slot| _ = first.apply(&write(slot, slot, add(1, None, None))));
+        for slot in 1..=5 {
+            _ = first.apply(&write(slot, slot, add(1, None, None)));
+        }
         let state = first.finish();
         assert_eq!((state.ledger.stored_results.len(), state.ledger.dropped), (2, Stamp(3)));
 
@@ -309,7 +313,9 @@ mod tests {
     #[test]
     fn a_proposer_with_a_slow_clock_names_stamps_whose_stored_results_are_kept() {
         let mut first = draft();
-        (1..1_000).for_each(|slot| _ = first.apply(&write(slot, Stamp::of(NOW).0 + slot, add(0, None, None))));
+        for slot in 1..1_000 {
+            _ = first.apply(&write(slot, Stamp::of(NOW).0 + slot, add(0, None, None)));
+        }
         let mut slow = Draft::new(first.finish(), Ballot(20_000), WallTime(0), StoredResultLimits::default());
 
         let Err(Unapplied::IdempotencyKey { fitting }) = slow.apply(&write(0, 1, add(1, None, None))) else { panic!() };

@@ -147,7 +147,9 @@ impl<T> KeyQueue<T> {
             others.filter(|other| *other != failed).min_by_key(|other| (*other < failed, *other))
         });
         if self.only.is_some() {
-            self.batch.drain(..).rev().for_each(|waiter| self.waiting.push_front(waiter));
+            for waiter in self.batch.drain(..).rev() {
+                self.waiting.push_front(waiter);
+            }
         }
         self.fill_batch();
         self.sponsor = self.writer().or(self.batch.first().map(|first| first.tenant)).unwrap_or(self.sponsor);
@@ -418,7 +420,9 @@ mod tests {
     #[test]
     fn a_key_does_not_wait_in_the_long_queue_of_its_first_principal() {
         let mut shares = ProposerShares::default();
-        (0..1_000).for_each(|_| _ = queue_of(&mut shares, 0, &[1]));
+        for _ in 0..1_000 {
+            _ = queue_of(&mut shares, 0, &[1]);
+        }
         let mut shared = queue_of(&mut shares, 7, &[1, 1, 2]);
         let (tenant, place) = std::iter::from_fn(|| shares.next_permit()).nth(1).unwrap();
         assert_eq!((tenant, place.keyspace), (Tenant::of(2), KeyspaceId(7)));
@@ -431,7 +435,9 @@ mod tests {
         let write =
             ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) } };
         let mut queue = queue_of(&mut ProposerShares::default(), 0, &[1; 20]);
-        queue.waiting.iter_mut().for_each(|waiter| waiter.write = Some(Box::new(write.clone())));
+        for waiter in queue.waiting.iter_mut() {
+            waiter.write = Some(Box::new(write.clone()));
+        }
 
         queue.begin_batch();
         queue.fill_batch();
@@ -441,7 +447,9 @@ mod tests {
     #[test]
     fn keys_whose_requests_have_expired_count_until_they_are_dequeued() {
         let mut shares = ProposerShares::default();
-        (0..BYTES_MAX / QUEUE_BYTES).for_each(|_| _ = queue_of(&mut shares, 0, &[1]).take_expired(Instant(1)));
+        for _ in 0..BYTES_MAX / QUEUE_BYTES {
+            _ = queue_of(&mut shares, 0, &[1]).take_expired(Instant(1));
+        }
         assert_eq!([1, 2].map(|tenant| shares.admit(Tenant::of(tenant), 1)), [false, true]);
         shares.next_permit().unwrap();
         assert!(shares.admit(Tenant::of(1), 1));
@@ -451,7 +459,11 @@ mod tests {
     fn a_principal_with_large_values_gets_few_rounds_and_others_get_theirs() {
         let mut shares = ProposerShares::default();
         let wait = |shares: &mut ProposerShares, tenant| _ = queue_of(shares, tenant, &[tenant]);
-        (0..100).for_each(|_| [1, 2].into_iter().for_each(|tenant| wait(&mut shares, tenant)));
+        for _ in 0..100 {
+            for tenant in [1, 2] {
+                wait(&mut shares, tenant);
+            }
+        }
         assert!(shares.note_value(Tenant::of(1), VERSIONED_BYTES_MAX) && shares.note_value(Tenant::of(2), 100));
 
         let order: Vec<_> = std::iter::from_fn(|| shares.next_permit()).map(|(_, place)| place.keyspace.0).collect();

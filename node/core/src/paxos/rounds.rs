@@ -299,7 +299,9 @@ impl<T> Proposer<T> {
         let mut state = poll.newest;
         // Names and values can be parts of a large message, which the cache must not keep.
         let (collection, key) = (place.collection.to_vec().into(), place.key.to_vec().into());
-        state.value.iter_mut().for_each(|value| value.bytes = value.bytes.to_vec().into());
+        if let Some(value) = &mut state.value {
+            value.bytes = value.bytes.to_vec().into();
+        }
 
         let bytes = ENTRY_BYTES
             + size_of::<Versioned>()

@@ -438,7 +438,9 @@ mod tests {
         assert_eq!(sender.respond(1), [3, 4]);
         assert!(sender.out[1].follows_bulk);
 
-        (2..=4).for_each(|number| drop(sender.respond(number)));
+        for number in 2..=4 {
+            drop(sender.respond(number));
+        }
         assert!(sender.send(HOG, 1, &write("a", 9)) == 1 && !sender.out[0].follows_bulk);
     }
 

@@ -44,7 +44,9 @@ impl Proposing {
             return Err(RequestError::BadRequest { reason });
         }
         let partition = validate::place(info, &proposal.place)?;
-        proposal.write.iter().try_for_each(|write| write.check())?;
+        if let Some(write) = &proposal.write {
+            write.check()?;
+        }
 
         // The holders of the newest layout come first, in the order that clients use.
         let mut candidates = around.rings.owners(partition);

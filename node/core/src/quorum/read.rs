@@ -107,7 +107,9 @@ impl Read {
         let info = validate::keyspace(around, get.place.keyspace)?;
         let partition = validate::place(info, &get.place)?;
         let (mut tally, weak) = validate::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
-        get.min_ctx.iter().try_for_each(|seen| validate::sealed(around, &get.place, seen))?;
+        if let Some(seen) = &get.min_ctx {
+            validate::sealed(around, &get.place, seen)?;
+        }
         // The rows of an expiring keyspace end with their contexts, so no replica may have what the client has seen.
         let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s().is_none());
 
@@ -117,7 +119,9 @@ impl Read {
         if replied < needed {
             return Err(RequestError::Unavailable { replied, needed });
         }
-        primaries.iter().filter(is_catching_up).for_each(|node| tally.lose(*node));
+        for node in primaries.iter().filter(is_catching_up) {
+            tally.lose(*node);
+        }
 
         Ok(Self {
             conflict: info.spec.conflict(),

@@ -234,7 +234,9 @@ impl ScanPages {
             Halt::Unavailable => return self.fail(cx, self.walk.unavailable()),
         };
         self.state = state;
-        wake.into_iter().for_each(|at| cx.wake_at(at));
+        if let Some(at) = wake {
+            cx.wake_at(at);
+        }
         Step::Pending
     }
 

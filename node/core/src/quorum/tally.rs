@@ -162,7 +162,9 @@ mod tests {
         let layout = |members: &[u64]| (members.iter().copied().map(NodeId).collect(), 2);
         for layouts in [[layout(&[1, 2, 4]), layout(&[1, 2, 3])], [layout(&[1, 2, 3]), layout(&[1, 2, 4])]] {
             let mut tally = Tally::new(layouts.into());
-            (1..=3).for_each(|node| tally.count_response(NodeId(node)));
+            for node in 1..=3 {
+                tally.count_response(NodeId(node));
+            }
             assert_eq!((tally.verdict(), tally.responses_count()), (QuorumVerdict::Reached, 2));
         }
     }

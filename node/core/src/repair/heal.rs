@@ -166,14 +166,22 @@ impl Heals {
 
     /// Notes that the refill counts are durable, for all rows found so far.
     pub(super) fn counted(&mut self) {
-        self.jobs.values_mut().for_each(|job| job.sources.is_counted = true);
-        self.ranges.values_mut().for_each(|job| job.sources.is_counted = true);
+        for job in self.jobs.values_mut() {
+            job.sources.is_counted = true;
+        }
+        for job in self.ranges.values_mut() {
+            job.sources.is_counted = true;
+        }
     }
 
     /// Drops the responses so far, and the requests that are open.
     pub(super) fn restart(&mut self) {
-        self.jobs.values_mut().for_each(|job| job.sources.restart());
-        self.ranges.values_mut().for_each(|job| job.sources.restart());
+        for job in self.jobs.values_mut() {
+            job.sources.restart();
+        }
+        for job in self.ranges.values_mut() {
+            job.sources.restart();
+        }
     }
 
     /// Returns the next step that is possible now.

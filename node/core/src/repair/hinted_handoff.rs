@@ -168,14 +168,18 @@ impl Handoff {
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
         let of_store = |job: &HandoffJob| is_of_store(job.partition);
         let jobs: Vec<JobId> = self.jobs.iter().filter(|(_, job)| of_store(job)).map(|(id, _)| *id).collect();
-        jobs.into_iter().for_each(|job| self.fail(now, job));
+        for job in jobs {
+            self.fail(now, job);
+        }
         self.hints.forget(is_of_store);
         self.plan(now);
     }
 
     /// Ends all jobs, and drops the pages that they have read.
     pub fn restart(&mut self, now: Instant) {
-        self.jobs.keys().copied().collect::<Vec<_>>().into_iter().for_each(|job| self.fail(now, job));
+        for job in self.jobs.keys().copied().collect::<Vec<_>>() {
+            self.fail(now, job);
+        }
         self.plan(now);
     }
 
@@ -217,7 +221,9 @@ impl Handoff {
         }
         let goes_on = |job: &HandoffJob| reachable.contains(&job.target) || self.hands_on && job.source.is_hints();
         let lost: Vec<JobId> = self.jobs.iter().filter(|(_, job)| !goes_on(job)).map(|(id, _)| *id).collect();
-        lost.into_iter().for_each(|job| self.fail(now, job));
+        for job in lost {
+            self.fail(now, job);
+        }
         self.reachable = reachable;
         self.plan(now);
     }
@@ -229,7 +235,9 @@ impl Handoff {
         }
         let is_stuck = |job: &HandoffJob| job.since + STUCK <= now;
         let stuck: Vec<JobId> = self.jobs.iter().filter(|(_, job)| is_stuck(job)).map(|(id, _)| *id).collect();
-        stuck.into_iter().for_each(|job| self.fail(now, job));
+        for job in stuck {
+            self.fail(now, job);
+        }
         self.rest.retain(|_, at| *at > now);
         for target in self.startable() {
             if self.jobs.len() < JOBS_MAX {
@@ -237,7 +245,9 @@ impl Handoff {
             }
         }
         let jobs: Vec<JobId> = self.jobs.keys().copied().collect();
-        jobs.into_iter().for_each(|job| self.give(now, job, out));
+        for job in jobs {
+            self.give(now, job, out);
+        }
         self.plan(now);
     }
 
@@ -548,7 +558,9 @@ mod tests {
             (NodeId(5), |index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
         handoff.reach(now, BTreeSet::from([target]));
         assert!(handoff.admit(now, (target, partition(0)), None, 100));
-        (1..9).for_each(|index| handoff.note_pending_handoff(now, target, partition(index), Lsn(0)));
+        for index in 1..9 {
+            handoff.note_pending_handoff(now, target, partition(index), Lsn(0));
+        }
 
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
         let page = FeedPage {
@@ -570,7 +582,9 @@ mod tests {
         let (target, partition) =
             (NodeId(5), |index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
         handoff.reach(now, BTreeSet::from([target]));
-        (0..4).for_each(|index| assert!(handoff.admit(now, (target, partition(index)), None, 100)));
+        for index in 0..4 {
+            assert!(handoff.admit(now, (target, partition(index)), None, 100));
+        }
         handoff.note_pending_handoff(now, target, partition(0), Lsn(0));
 
         let (mut effects, mut delivered) = (later(&mut handoff, &mut now), Vec::new());
@@ -649,7 +663,9 @@ mod tests {
         let before = handoff.paces[&target].window();
         handoff.given(now, id, DeliveryOutcome::Failed, &mut Vec::new());
         let pace = handoff.paces.get_mut(&target).unwrap();
-        (0..100).for_each(|_| pace.on_response(Duration::from_millis(3)));
+        for _ in 0..100 {
+            pace.on_response(Duration::from_millis(3));
+        }
         assert!(pace.window() > before, "{pace:?}");
     }
 

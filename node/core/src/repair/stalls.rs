@@ -73,7 +73,9 @@ impl Stalls {
         if step.kind == FailedStepKind::Walk {
             let unrelieved =
                 self.setbacks.iter_mut().filter(|(of, one)| of.1 == pair.1 && one.successes_count == successes_count);
-            unrelieved.filter_map(|(_, one)| one.last.as_mut()).for_each(|last| last.at = step.at);
+            for last in unrelieved.filter_map(|(_, one)| one.last.as_mut()) {
+                last.at = step.at;
+            }
         }
     }
 

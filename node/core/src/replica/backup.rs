@@ -31,7 +31,9 @@ impl<T: Clone> Replica<T> {
         let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
         let id = self.store.feed(page, &mut self.store_effects);
         self.feeds.insert(id, KeysRequest { from, tenant, request });
-        tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(tenant));
+        if let Some(tenant) = tenant {
+            self.scheduler.scan_began(tenant);
+        }
     }
 
     /// Returns the response to the request that has waited for a page. Other pages belong to repair.
@@ -39,7 +41,9 @@ impl<T: Clone> Replica<T> {
         let Some(KeysRequest { from, tenant, request }) = self.feeds.remove(&id) else {
             return ReplicaEffect::Repair(RepairEvent::Feed { id, page });
         };
-        tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
+        if let Some(tenant) = tenant {
+            self.scheduler.scan_ended(tenant);
+        }
 
         let places = page.changes.iter().map(|change| change.key.place());
         let keys = places.filter(|place| place.keyspace == request.keyspace).map(|place| (place.collection, place.key));

@@ -13,13 +13,17 @@ impl<T: Clone> Replica<T> {
     pub(super) fn look_up(&mut self, cx: RequestContext<'_, T>, lookup: &PeerLookup) -> Result<(), Unserved> {
         let id = self.store.look_up(lookup, &mut self.store_effects)?;
         self.lookups.insert(id, (cx.from, cx.tenant));
-        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(tenant));
+        if let Some(tenant) = cx.tenant {
+            self.scheduler.scan_began(tenant);
+        }
         Ok(())
     }
 
     pub(super) fn looked_up(&mut self, id: LookupId, page: Result<IndexPage, Refusal>) -> Option<ReplicaEffect<T>> {
         let (to, tenant) = self.lookups.remove(&id)?;
-        tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
+        if let Some(tenant) = tenant {
+            self.scheduler.scan_ended(tenant);
+        }
         self.charge(tenant, page.as_ref().map_or(0, IndexPage::bytes_count));
         Some(ReplicaEffect::Respond { to, response: page.map_or_else(PeerResponse::Refused, PeerResponse::Entries) })
     }

@@ -99,10 +99,14 @@ impl<T: Clone> Replica<T> {
         {
             // Reading the row took time, even if the request has expired meanwhile.
             self.charge(first.tenant, bytes);
-            first.tenant.into_iter().for_each(|tenant| self.parked.note_row(now.instant, tenant, bytes));
+            if let Some(tenant) = first.tenant {
+                self.parked.note_row(now.instant, tenant, bytes);
+            }
             self.serve(now, first, out);
         }
-        requests.for_each(|incoming| self.serve_scheduled(now, incoming, Arrival::Resumed, out));
+        for incoming in requests {
+            self.serve_scheduled(now, incoming, Arrival::Resumed, out);
+        }
     }
 
     /// Serves the waiting requests of a tenant until the quantum ends.
@@ -144,7 +148,9 @@ impl<T: Clone> Replica<T> {
         match incoming.tenant {
             Some(tenant) if may_wait(tenant) => {
                 let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, tenant, incoming, arrival));
-                released.into_iter().for_each(|released| self.release(now, released, out));
+                if let Some(released) = released {
+                    self.release(now, released, out);
+                }
             }
             Some(_) | None => self.serve(now, incoming, out),
         }
@@ -437,7 +443,9 @@ impl<T: Clone> Replica<T> {
     fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
         let id = self.store.scan(scan, &mut self.store_effects);
         self.scans.insert(id, super::RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() });
-        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(tenant));
+        if let Some(tenant) = cx.tenant {
+            self.scheduler.scan_began(tenant);
+        }
     }
 }
 

@@ -179,9 +179,9 @@ fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
 fn a_full_disk_takes_a_little_read_repair_and_no_other_repair() {
     let mut bench = Bench::new();
     let mut is_taken = |free_space: Option<DiskSpace>, cause, bytes| {
-        free_space
-            .into_iter()
-            .for_each(|free_space| bench.replica.stored(bench.now, StoreDone::Space(free_space), &mut bench.out));
+        if let Some(free_space) = free_space {
+            bench.replica.stored(bench.now, StoreDone::Space(free_space), &mut bench.out);
+        }
         bench.out.clear();
         bench.request(OTHER, ReplicaRequest::Apply { place: place(1), delta: field(1, bytes).encode(), cause });
         bench.responses(OTHER) != [&PeerResponse::Refused(Refusal::Full)]
@@ -230,7 +230,9 @@ fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
 #[test]
 fn requests_that_waited_for_a_large_row_take_a_quantum_each_and_keep_their_order() {
     let mut bench = Bench::new();
-    (0..3).for_each(|_| bench.get(HOG, 0));
+    for _ in 0..3 {
+        bench.get(HOG, 0);
+    }
     bench.get(OTHER, 0);
     bench.replica.quantum.begin(0);
     bench.write(HOG, 0, 1);
@@ -283,8 +285,12 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             .any(|response| matches!(response, PeerResponse::Refused(Refusal::Overloaded { .. })))
     };
 
-    (0..3_000).for_each(|_| bind(&mut bench, HOG, 1));
-    (0..300).for_each(|_| bind(&mut bench, OTHER, 2));
+    for _ in 0..3_000 {
+        bind(&mut bench, HOG, 1);
+    }
+    for _ in 0..300 {
+        bind(&mut bench, OTHER, 2);
+    }
     assert_eq!([HOG, OTHER].map(|tenant| is_refused(&bench, tenant)), [true, false]);
     assert!(bench.replica.parked.len() > 1_200);
 }
@@ -341,7 +347,9 @@ fn the_queue_of_a_principal_is_bounded() {
     bench.get(HOG, 0);
     bench.complete(&large());
     bench.replica.quantum.begin(0);
-    (0..60_000).for_each(|_| bench.get(HOG, 0));
+    for _ in 0..60_000 {
+        bench.get(HOG, 0);
+    }
     assert!(bench.replica.waiting_count() < 15_000);
     assert_eq!(bench.responses(HOG).len() + bench.replica.waiting_count(), 60_001);
 }

@@ -150,7 +150,9 @@ mod tests {
     #[test]
     fn many_tokens_take_bounded_memory() {
         let (cache, count) = (MetadataCache::default(), PRINCIPALS_BYTES_MAX / TOKEN_BYTES_MAX);
-        (0..count).for_each(|number| keep(&cache, &format!("{number}{}", "a".repeat(TOKEN_BYTES_MAX))));
+        for number in 0..count {
+            keep(&cache, &format!("{number}{}", "a".repeat(TOKEN_BYTES_MAX)));
+        }
         assert!(cache.read().principals.len() < count / 2);
     }
 }

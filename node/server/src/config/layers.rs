@@ -93,7 +93,9 @@ fn key_of(name: &str, table: &Value) -> Option<String> {
 fn remove_unset(values: &mut Value) {
     if let Value::Dict(_, table) = values {
         table.retain(|_, value| !matches!(value, Value::Empty(..)));
-        table.values_mut().for_each(remove_unset);
+        for value in table.values_mut() {
+            remove_unset(value);
+        }
     }
 }
 

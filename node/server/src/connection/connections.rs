@@ -74,7 +74,9 @@ impl Connections {
     pub(crate) fn supersede(&self, from: NodeId, boot_nonce: u64) {
         let earlier =
             self.links.values().filter(|requester| requester.from == from && requester.boot_nonce != boot_nonce);
-        earlier.for_each(|requester| requester.outbox.kill());
+        for requester in earlier {
+            requester.outbox.kill();
+        }
         if let Some(peer) = self.peers.get(&from)
             && peer.boot_nonce != boot_nonce
         {
@@ -216,19 +218,25 @@ impl Connections {
         let links =
             self.links.values().filter(|requester| nodes.contains(&requester.from)).map(|requester| &requester.outbox);
         let peers = self.peers.iter().filter(|(node, _)| nodes.contains(node)).map(|(_, peer)| &peer.outbox);
-        links.chain(peers).for_each(|outbox| outbox.kill());
+        for outbox in links.chain(peers) {
+            outbox.kill();
+        }
     }
 
     /// Says goodbye to all clients.
     pub(crate) fn dismiss_clients(&self, error: &RequestError) {
-        self.clients.values().for_each(|outbox| outbox.end_with(error));
+        for outbox in self.clients.values() {
+            outbox.end_with(error);
+        }
     }
 
     /// Says goodbye on all connections. Each is removed when it has ended.
     pub(crate) fn dismiss_all(&self, error: &RequestError) {
         let links = self.links.values().map(|requester| &requester.outbox);
         let peers = self.peers.values().map(|peer| &peer.outbox);
-        self.clients.values().chain(links).chain(peers).for_each(|outbox| outbox.end_with(error));
+        for outbox in self.clients.values().chain(links).chain(peers) {
+            outbox.end_with(error);
+        }
     }
 
     /// Returns how many client requests wait for a response.
@@ -305,7 +313,9 @@ mod tests {
         };
         let sent = |stream| drain(outbox.stream(stream));
 
-        (0..2_000).for_each(|request| response(request, HOG));
+        for request in 0..2_000 {
+            response(request, HOG);
+        }
         response(2_000, OTHER);
         let (reports, refusals) = (sent(LinkStream::Watches), sent(LinkStream::Short));
         assert!((50..80).contains(&reports.len()) && reports.len() + refusals.len() == 2_001);

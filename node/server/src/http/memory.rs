@@ -45,7 +45,9 @@ impl RequestMemory {
     pub(super) fn force_text(&self, bytes: usize) {
         let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let more = bytes.saturating_sub(reservations.iter().map(Reservation::bytes).sum());
-        reservations.last_mut().into_iter().for_each(|reservation| reservation.set(reservation.bytes() + more));
+        if let Some(reservation) = reservations.last_mut() {
+            reservation.set(reservation.bytes() + more);
+        }
     }
 
     /// Returns `text`, which counts in the client's share until the connection has sent all of it. Releases the

@@ -77,7 +77,9 @@ fn arrived(mut socket: &Socket) -> Vec<u8> {
 async fn a_client_does_not_wait_for_each_connection_of_a_crowd_with_pipelined_requests() {
     let test = async {
         let (client, crowd) = client_and_crowd(HEALTH).await;
-        crowd.iter().for_each(|mut socket| socket.write_all(HEALTH.repeat(200).as_bytes()).unwrap());
+        for mut socket in crowd.iter() {
+            socket.write_all(HEALTH.repeat(200).as_bytes()).unwrap();
+        }
         send_request(&client, HEALTH).await;
         let responses =
             crowd.iter().map(|socket| String::from_utf8(arrived(socket)).unwrap().matches("200 OK").count());
@@ -93,7 +95,9 @@ async fn a_client_does_not_wait_for_the_empty_fragments_of_a_crowd_of_websockets
         let (client, crowd) = client_and_crowd(UPGRADE).await;
         let [first, next, ping] = [0x02, 0x00, 0x89].map(|kind| [kind, 0x80, 0, 0, 0, 0]);
         let frames = [&first[..], &next.repeat(8_000), &ping].concat();
-        crowd.iter().for_each(|mut socket| _ = socket.write(&frames).unwrap());
+        for mut socket in crowd.iter() {
+            _ = socket.write(&frames).unwrap();
+        }
         send_request(&client, HEALTH).await;
         let count = crowd.iter().filter(|socket| !arrived(socket).is_empty()).count();
         assert!(count < CROWD_COUNT / 2, "{count} sockets were read up to their ping first");

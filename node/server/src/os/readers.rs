@@ -136,7 +136,9 @@ impl ReaderPool {
         self.close();
         let mut state = self.state();
         state.is_stopped = true;
-        state.idle.drain(..).for_each(|thread| thread.unpark());
+        for thread in state.idle.drain(..) {
+            thread.unpark();
+        }
     }
 
     fn run(self: &Arc<Self>) {
@@ -272,7 +274,9 @@ fn fetch_all(count: usize, look_up: Lookup) {
     let (_ended, ended) = mpsc::channel();
     let fetch = Arc::new(Fetch { look_up, count, next: AtomicUsize::new(0), _ended });
     pool.state().fetches.push_back(Arc::clone(&fetch));
-    std::iter::from_fn(|| fetch.take_index()).for_each(&fetch.look_up);
+    for index in std::iter::from_fn(|| fetch.take_index()) {
+        (fetch.look_up)(index);
+    }
 
     pool.state().fetches.retain(|queued| !Arc::ptr_eq(queued, &fetch));
     if Arc::into_inner(fetch).is_none() {

@@ -299,7 +299,11 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_that_quic_drops_does_not_count() {
-        let response = |check: &PacketCheck| (0..10_000).for_each(|number| check.count_sent(number, &SHORT, &PING));
+        let response = |check: &PacketCheck| {
+            for number in 0..10_000 {
+                check.count_sent(number, &SHORT, &PING);
+            }
+        };
         for check in after_dropped_packets(response, &ACK) {
             assert!(!passes(&check, 1_001, SHORT, &PING));
             assert!(passes(&check, 1_002, SHORT, &ACK));

@@ -148,7 +148,11 @@ impl EventLoop<'_> {
                 Woken::Stored(0) => return LoopEnd::StorageGone,
                 Woken::Stored(_) => self.take_stored(&mut done),
                 // This loop has a sender of the channel, so the channel never closes.
-                Woken::Events => events.drain(..).for_each(|event| self.take(event)),
+                Woken::Events => {
+                    for event in events.drain(..) {
+                        self.take(event);
+                    }
+                }
                 Woken::Due => {}
                 Woken::Timer => alarm_at = None,
             }
@@ -178,7 +182,9 @@ impl EventLoop<'_> {
                 yield_now().await;
             }
         }
-        self.storage.values().for_each(StorageThreads::abandon);
+        for threads in self.storage.values() {
+            threads.abandon();
+        }
         self.end
     }
 
@@ -199,7 +205,9 @@ impl EventLoop<'_> {
 
     fn take_stored(&mut self, results: &mut Vec<(CellId, Vec<StoreDone>)>) {
         for (cell, done) in results.drain(..) {
-            done.into_iter().for_each(|done| self.handle(Input::Stored { cell, done }));
+            for done in done {
+                self.handle(Input::Stored { cell, done });
+            }
         }
         // Connections run even when storage returns results without a pause.
         for _ in 0..BATCH_COUNT_MAX {
@@ -295,7 +303,9 @@ impl EventLoop<'_> {
         let now = self.node.now();
         self.meter.gone(&connections);
         self.audit.gone(&connections);
-        connections.iter().for_each(|connection| self.tracer.client_gone(*connection, now.instant));
+        for connection in connections.iter() {
+            self.tracer.client_gone(*connection, now.instant);
+        }
         self.node.tell_others(|| Mail::Input(Input::ClientsGone { connections: connections.clone() }));
         self.handle(Input::ClientsGone { connections });
     }
@@ -394,7 +404,9 @@ impl EventLoop<'_> {
         while self.node.has_work() && !self.is_abandoned {
             self.take_mail();
             std::mem::swap(&mut self.node.effects, &mut effects);
-            effects.drain(..).for_each(|effect| self.perform_one(effect));
+            for effect in effects.drain(..) {
+                self.perform_one(effect);
+            }
         }
         self.connections.forget_unsent();
         effects.shrink_to(BATCH_COUNT_MAX);

@@ -146,7 +146,9 @@ pub(crate) fn run(
 
     // This closes the sockets. A name lookup that hangs must not delay the end.
     drop((common, tasks));
-    runtimes.into_iter().for_each(Runtime::shutdown_background);
+    for runtime in runtimes {
+        runtime.shutdown_background();
+    }
     end
 }
 
@@ -170,7 +172,9 @@ impl LoopParts {
         let dialer = Dialer::new(network.dialing, common.dialer.clone(), sender.clone());
         let mut peers = PeerLinks::new(dialer, node, seed(&mut entropy), common.remembered.clone(), book);
         if id == WorkerId::FIRST {
-            config.seeds.iter().for_each(|seed| peers.find(seed.clone()));
+            for seed in config.seeds.iter() {
+                peers.find(seed.clone());
+            }
         }
         let span_ids = ChaCha8Rng::from_seed(seed(&mut entropy));
 

@@ -311,7 +311,9 @@ impl<'n> NodeAccess<'n> {
     pub(crate) fn tell_others(&mut self, mail: impl Fn() -> Mail) {
         let own = self.id;
         let others = (0..=u8::MAX).map(WorkerId).take(self.letters.len()).filter(|other| *other != own);
-        others.for_each(|other| self.send(other, mail()));
+        for other in others {
+            self.send(other, mail());
+        }
     }
 
     /// Takes the whole node, unless this loop has it.
@@ -344,7 +346,9 @@ impl<'n> NodeAccess<'n> {
                 self.modules_due = node.modules_deadline();
                 let (now, mut published) = (self.now.instant, locked(&self.shared.status));
                 published.latest = std::mem::take(&mut published.was_read).then(|| (now, node.status(now)));
-                node.lend_workers().into_iter().zip(deadlines).for_each(|(worker, before)| self.put(worker, before));
+                for (worker, before) in node.lend_workers().into_iter().zip(deadlines) {
+                    self.put(worker, before);
+                }
                 self.send_letters();
                 self.metrics
                     .gathered_seconds

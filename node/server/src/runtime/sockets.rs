@@ -53,7 +53,11 @@ impl Sockets {
         endpoint::share_port(&SockRef::from(&udp))?;
         let others = (1..count).map(|_| endpoint::bind(address, true)).collect::<io::Result<Vec<_>>>()?;
         // The rest of a handshake that has begun already would reach another socket. Its sender repeats the first packet.
-        (0..EARLY_PACKETS_MAX).take_while(|_| udp.recv(&mut [0]).is_ok()).for_each(drop);
+        for _ in 0..EARLY_PACKETS_MAX {
+            if udp.recv(&mut [0]).is_err() {
+                break;
+            }
+        }
 
         let mut any_port = address;
         any_port.set_port(0);

@@ -132,7 +132,9 @@ impl Tracer {
         let Some(recorder) = &mut self.0 else { return };
         let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
         let gone: Vec<_> = recorder.requests.extract_if(all, |_, _| true).collect();
-        gone.into_iter().for_each(|(_, span)| recorder.finish(span, Some("client_gone"), now));
+        for (_, span) in gone {
+            recorder.finish(span, Some("client_gone"), now);
+        }
     }
 
     /// Begins or ends the span of a request to a replica.
@@ -207,7 +209,7 @@ impl Tracer {
     pub(crate) fn link_gone(&mut self, link: LinkId) {
         let Some(recorder) = &mut self.0 else { return };
         let all = (link, RequestId(0))..=(link, RequestId(u64::MAX));
-        recorder.incoming.extract_if(all, |_, _| true).for_each(drop);
+        for _ in recorder.incoming.extract_if(all, |_, _| true) {}
     }
 }
 

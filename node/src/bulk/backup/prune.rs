@@ -76,7 +76,9 @@ impl Retention {
         if self.first_kept(&catalog.backups, now) > 0 {
             catalog.verify(repository).await?;
         }
-        catalog.damage().into_iter().for_each(|damage| note(format_args!("warning: {damage}")));
+        if let Some(damage) = catalog.damage() {
+            note(format_args!("warning: {damage}"));
+        }
 
         let Catalog { backups, files } = catalog;
         let (old, kept) = backups.split_at(self.first_kept(&backups, now));

@@ -276,7 +276,9 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
     assert_eq!(rig.restored(None).await.unwrap(), flags(&[2, 3]));
     assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 2);
     assert_eq!(strays.iter().find(|stray| !stray.exists()), None);
-    folders.iter().for_each(|folder| fs::remove_dir(folder.join("lost+found")).unwrap());
+    for folder in folders.iter() {
+        fs::remove_dir(folder.join("lost+found")).unwrap();
+    }
 }
 
 #[tokio::test]

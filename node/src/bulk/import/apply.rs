@@ -136,7 +136,9 @@ impl<'a> Applier<'a> {
         // Stores rely on `ttl_max`, so no client can exceed it.
         if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s() {
             let end = WallTime(client.time().0 + 1_000 * u64::from(ttl_max_s));
-            open.iter_mut().for_each(|open| expiry::shorten(&mut open.line.record.view, end));
+            for open in open.iter_mut() {
+                expiry::shorten(&mut open.line.record.view, end);
+            }
         }
 
         let mut shown = Vec::new();
@@ -213,7 +215,9 @@ impl<'a> Applier<'a> {
         self.leave_out_expired(&mut open, &mut Vec::new());
         let mut count = (chunk.outcomes.len() + refused.len()) as u64;
         let mut batch = self.client.batch();
-        open.iter().for_each(|open| batch.read(&open.key));
+        for open in open.iter() {
+            batch.read(&open.key);
+        }
         for (open, response) in open.iter().zip(send(batch).await?) {
             let BatchResponse::Read(there) = response? else { continue };
             let steps =
@@ -319,7 +323,9 @@ impl<'a> Applier<'a> {
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
         let to_read: Vec<usize> = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
         let mut batch = self.client.batch();
-        to_read.iter().for_each(|at| batch.read(&lines[*at].key));
+        for at in to_read.iter() {
+            batch.read(&lines[*at].key);
+        }
         for (at, response) in to_read.into_iter().zip(send(batch).await?) {
             match response {
                 Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),

@@ -52,7 +52,9 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
     }
 
     out.flush()?;
-    survey.notes().iter().for_each(note);
+    for text in survey.notes().iter() {
+        note(text);
+    }
     left_out.note_left_out();
     let bound = if args.if_absent { "at most " } else { "" };
     note(format_args!("would import {bound}{} into {}; nothing was written", plural(valid, "record"), args.keyspace));

@@ -60,12 +60,16 @@ impl InputSurvey {
         }
         if let View::Map(fields) = &record.view {
             for (name, views) in fields {
-                views.iter().filter_map(json_of).for_each(|json| self.add_cell(line, name, json));
+                for json in views.iter().filter_map(json_of) {
+                    self.add_cell(line, name, json);
+                }
             }
         } else if let Some(ObjectMembers(members)) =
             json_of(&record.view).and_then(|row| serde_json::from_slice(row).ok())
         {
-            members.iter().for_each(|(name, json)| self.add_cell(line, name, json.get().as_bytes()));
+            for (name, json) in members.iter() {
+                self.add_cell(line, name, json.get().as_bytes());
+            }
         }
     }
 

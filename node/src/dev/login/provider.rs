@@ -69,7 +69,9 @@ impl Provider {
         });
 
         let mut access = identity.clone();
-        needed.into_iter().chain(ticket.claims.clone()).for_each(|(name, value)| access[name] = value);
+        for (name, value) in needed.into_iter().chain(ticket.claims.clone()) {
+            access[name] = value;
+        }
         if let Some(nonce) = &ticket.nonce {
             identity["nonce"] = json!(nonce);
         }

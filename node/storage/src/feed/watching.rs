@@ -127,7 +127,9 @@ impl FeedWatches {
 
     /// Notes rows that have got their lsns, and are not in the feed yet.
     pub(crate) fn ingest(&mut self, rows: &Arc<[IngestRow]>) {
-        rows.iter().for_each(|row| self.joined(&row.key, row.lsn));
+        for row in rows.iter() {
+            self.joined(&row.key, row.lsn);
+        }
         self.ingesting.push_back(Arc::clone(rows));
     }
 
@@ -446,7 +448,9 @@ mod tests {
         add(&mut watches, 1, 0, 8);
         add(&mut watches, 2, 1, 0);
         add(&mut watches, 3, 2, 8);
-        (3..100).for_each(|number| add(&mut watches, 3, number, 1));
+        for number in 3..100 {
+            add(&mut watches, 3, number, 1);
+        }
         add(&mut watches, 3, 100, 7);
 
         let order: Vec<u64> = std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
@@ -456,7 +460,9 @@ mod tests {
     #[test]
     fn the_watches_of_one_principal_hold_up_that_of_another_for_one_iteration_only() {
         let mut watches = FeedWatches::default();
-        (0..999).for_each(|number| add(&mut watches, 1, number, 8 * (number % 2)));
+        for number in 0..999 {
+            add(&mut watches, 1, number, 8 * (number % 2));
+        }
         add(&mut watches, 1, 1_000, 4);
         assert!(std::iter::from_fn(|| watches.take_next(Lsn(9))).take(2).any(|id| id.number == 1_000));
     }

@@ -92,7 +92,9 @@ impl Postings {
         self.last.insert(key.partition(), lsn.max(self.last(key.partition())));
         let mut entries: Vec<Arc<[u8]>> = entries.into_iter().map(Arc::from).collect();
         entries.retain(|entry| self.entries.insert(Arc::clone(entry)));
-        entries.iter().for_each(|entry| self.sizes.count(entry, 1));
+        for entry in entries.iter() {
+            self.sizes.count(entry, 1);
+        }
         match self.keys.get_mut(key) {
             Some(posted) => posted.entries.extend(entries),
             None if entries.is_empty() => {}

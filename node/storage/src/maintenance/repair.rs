@@ -135,7 +135,9 @@ impl Store {
         } else if let RepairEvent::Verified { partition, report } = &event {
             self.check_ranges(*partition, report.suspects.clone(), out);
             self.report_damaged(report.damaged_rows.clone(), events);
-            report.lost_entries.iter().for_each(|entry| self.rebuild_index(*partition, entry.clone(), out));
+            for entry in report.lost_entries.iter() {
+                self.rebuild_index(*partition, entry.clone(), out);
+            }
             if report.next.is_none() && report.rows > 0 {
                 // A sweep verifies row counts and dictionaries.
                 self.sweeper.rows_changed();

@@ -38,11 +38,15 @@ pub struct RowStats {
 impl RowStats {
     /// Adds the content of another file.
     pub(crate) fn add(&mut self, other: &Self) {
-        other.keyspaces.iter().for_each(|(keyspace, counts)| self.keyspaces.entry(*keyspace).or_default().add(counts));
+        for (keyspace, counts) in other.keyspaces.iter() {
+            self.keyspaces.entry(*keyspace).or_default().add(counts);
+        }
         self.next_expiry = self.next_expiry.into_iter().chain(other.next_expiry).min();
         self.largest.extend_from_slice(&other.largest);
         self.has_locks |= other.has_locks;
-        other.indexes.iter().for_each(|(id, stats)| self.indexes.entry(*id).or_default().add(stats));
+        for (id, stats) in other.indexes.iter() {
+            self.indexes.entry(*id).or_default().add(stats);
+        }
         self.has_index_work |= other.has_index_work;
         self.entries_count += other.entries_count;
     }

@@ -244,7 +244,9 @@ impl Store {
             locks,
             ..
         } = swept;
-        passed.into_iter().for_each(|passed| self.sweeper.purger.passed(passed));
+        if let Some(passed) = passed {
+            self.sweeper.purger.passed(passed);
+        }
         if !ended.is_empty() || !rewritten.is_empty() {
             self.progress.dropped();
             self.committed(ended.iter().chain(&rewritten));

@@ -117,9 +117,13 @@ mod tests {
     fn a_large_partition_is_in_order_before_its_feed_is_read() {
         let mut memtable = Memtable::default();
         let count = UNORDERED_COUNT_MAX as u64;
-        (1..=count).for_each(|lsn| join(&mut memtable, lsn, lsn));
+        for lsn in 1..=count {
+            join(&mut memtable, lsn, lsn);
+        }
         assert!(memtable.orders.is_empty());
-        (count + 1..=count + 9).for_each(|lsn| join(&mut memtable, lsn, lsn));
+        for lsn in count + 1..=count + 9 {
+            join(&mut memtable, lsn, lsn);
+        }
         assert_eq!(memtable.orders.by_partition[&key(0).partition()].len(), UNORDERED_COUNT_MAX + 9);
     }
 

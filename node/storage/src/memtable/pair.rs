@@ -124,7 +124,9 @@ impl Memtables {
     pub(crate) fn prepare_scan(&mut self, range: &RowRange) {
         if !range.is_empty() {
             let (bounds, frozen) = (range.bounds(), self.frozen.iter_mut().map(|frozen| &mut frozen.rest));
-            frozen.chain([&mut self.active]).for_each(|memtable| memtable.prepare_range(&bounds));
+            for memtable in frozen.chain([&mut self.active]) {
+                memtable.prepare_range(&bounds);
+            }
         }
     }
 
@@ -298,7 +300,9 @@ impl Memtables {
             piece.drop_range(&extent.bounds(), *through);
         }
         *is_paused = true;
-        drops.iter().for_each(|(extent, _)| self.unpost_extent(extent));
+        for (extent, _) in drops.iter() {
+            self.unpost_extent(extent);
+        }
         keys
     }
 
@@ -386,15 +390,15 @@ mod tests {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
         let key = RowKey::new(place.partition(ReplicationClass { n: 3, r: 2, w: 2 }), &place);
         let delta = bytes::Bytes::from(vec![0; BUDGET.bytes / 8]);
-        (1..=8).for_each(|lsn| {
+        for lsn in 1..=8 {
             memtables.appended(&WalRecord {
                 lsn: Lsn(lsn),
                 key: key.clone(),
                 delta: delta.clone(),
                 heals: false,
                 index_bytes: 0,
-            })
-        });
+            });
+        }
         assert!(memtables.pressure(DiskSpace::Enough) > 1.0);
         memtables.synced(Lsn(4));
         assert!(memtables.pressure(DiskSpace::Enough) <= 0.0 && memtables.unsynced_bytes() > 4 * delta.len());

@@ -106,7 +106,9 @@ impl<V> RowMap<V> {
     pub(crate) fn put_in_order(&mut self, bounds: &KeyBounds) {
         let positions = self.positions(bounds);
         let maps = self.partitions[positions].iter_mut();
-        maps.filter(|(partition, _)| begins_before(*partition, &bounds.1)).for_each(|(_, map)| _ = map.tree());
+        for (_, map) in maps.filter(|(partition, _)| begins_before(*partition, &bounds.1)) {
+            _ = map.tree();
+        }
     }
 
     /// Iterates over the entries between two bounds. Partitions that were not put in order are sorted on the way.
@@ -137,15 +139,19 @@ impl<V> RowMap<V> {
             match map {
                 PartitionMap::Hashed(table) => {
                     let removed = table.extract(|key, value| bounds.contains(key) && is_selected(value));
-                    removed.into_iter().for_each(&mut count);
+                    for entry in removed {
+                        count(entry);
+                    }
                 }
                 PartitionMap::Ordered(tree) => {
-                    tree.extract_if(bounds.clone(), |_, value| is_selected(value)).for_each(&mut count);
+                    for entry in tree.extract_if(bounds.clone(), |_, value| is_selected(value)) {
+                        count(entry);
+                    }
                 }
             }
             map.len() == 0
         });
-        emptied.for_each(drop);
+        for _ in emptied {}
         bytes
     }
 
@@ -286,7 +292,9 @@ mod tests {
     #[test]
     fn a_large_partition_becomes_a_tree_and_keeps_its_entries() {
         let mut map = RowMap::default();
-        (0..=HASHED_COUNT_MAX).for_each(|number| _ = map.insert(key(4 * number), number));
+        for number in 0..=HASHED_COUNT_MAX {
+            map.insert(key(4 * number), number);
+        }
 
         assert!(matches!(map.partitions[0].1, PartitionMap::Ordered(_)));
         assert!((0..=HASHED_COUNT_MAX).all(|number| map.get(&key(4 * number)) == Some(&number)));
@@ -338,7 +346,11 @@ mod tests {
         };
         assert_eq!(broken(|map| map.len += 1), "entries of a row map");
         assert_eq!(
-            broken(|map| map.partitions.iter_mut().for_each(|(_, map)| map.tree().clear())),
+            broken(|map| {
+                for (_, map) in map.partitions.iter_mut() {
+                    map.tree().clear();
+                }
+            }),
             "a row map has no empty partition"
         );
     }

@@ -293,7 +293,9 @@ impl Cache {
     /// Removes `keys`, which changed in the rows.
     pub(crate) fn forget<'a>(&mut self, keys: impl Iterator<Item = &'a RowKey>) {
         let count_before = self.slots.len();
-        keys.for_each(|key| self.remove(key));
+        for key in keys {
+            self.remove(key);
+        }
         self.sweep(count_before - self.slots.len());
     }
 
@@ -470,7 +472,9 @@ mod tests {
         };
         let keys: Vec<_> = (0..20 * SWEPT_MIN).map(key).collect();
         let mut cache = Cache::default();
-        keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
+        for key in keys.iter() {
+            cache.insert(key.clone(), Cached::Damaged);
+        }
         cache.forget(keys.iter());
         assert!(cache.clock.capacity() <= 2 * SWEPT_MIN, "{}", cache.clock.capacity());
     }

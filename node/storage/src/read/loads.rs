@@ -53,7 +53,9 @@ impl Loads {
     }
 
     pub(crate) fn touch(&mut self, committed: &Committed<'_>) {
-        self.reading.iter_mut().for_each(|(key, freshness)| freshness.touch(committed.has(key)));
+        for (key, freshness) in self.reading.iter_mut() {
+            freshness.touch(committed.has(key));
+        }
     }
 
     /// Notes that `key` was read.
@@ -117,7 +119,9 @@ mod tests {
 
         let mut loads = Loads::new(StoreBudget { bytes: USUAL_BYTES, wal_bytes: 1 });
         let mut out = Vec::new();
-        (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
+        for number in (1..=4).chain(1..=4) {
+            loads.want(&key(number), &mut out);
+        }
         assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));
 
         loads.done(&key(1));

@@ -246,7 +246,9 @@ mod tests {
             let mut scans = Scans::default();
             let range = RowRange { keyspace, from: Bound::Unbounded, to: Bound::Unbounded, key_prefix: Bytes::new() };
             let id = scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
-            commits.iter().for_each(|number| scans.touch(&Committed::Keys([&key(*number)].into())));
+            for number in commits.iter() {
+                scans.touch(&Committed::Keys([&key(*number)].into()));
+            }
             let rows = vec![ScannedRow { key: key(5), object: None, damaged: true }];
             let read = ScannedRows { id, rows, suspect: None, finished, at: Default::default() };
             scans.running(&read).unwrap().1.must_repeat(true)

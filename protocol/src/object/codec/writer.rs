@@ -86,7 +86,9 @@ pub(super) fn write_gone(out: &mut Vec<u8>, gone: &Gone) {
     write_array(out, 3 * gone.len());
     for (Spot { path, part }, context) in gone.iter() {
         write_array(out, path.len());
-        path.iter().for_each(|field| write_str(out, field));
+        for field in path.iter() {
+            write_str(out, field);
+        }
         match part {
             Part::All => write_nil(out),
             Part::Type(tag) => {

@@ -436,7 +436,9 @@ fn a_delta_can_hold_the_largest_patch_and_no_more() {
     }
 
     let mut wide = Object::default();
-    (0..1_000).for_each(|n| wide.gone.add(&Spot { path: vec![n.to_string()], part: Part::All }, &full.context));
+    for n in 0..1_000 {
+        wide.gone.add(&Spot { path: vec![n.to_string()], part: Part::All }, &full.context);
+    }
     assert_eq!(Object::decode_delta(&wide.encode()), Err(DecodeError::TooMany));
     let crowd: Context = (0..1_000).map(|n| Dot { actor: Actor::session(9, n), n: 1 }).collect();
     assert_eq!(try_bind(1, &removal, &Object::of_context(crowd)), Err(BindError::TooManyRemovals));

@@ -206,7 +206,9 @@ impl Cluster {
         self.deltas.clear();
         self.horizon = self.session(0).last_day();
         self.now.0 += 20 * WallTime::DAY_MS;
-        self.replicas.iter_mut().for_each(|replica| replica.model.end(self.minters.keys().map(|actor| actor.0)));
+        for replica in self.replicas.iter_mut() {
+            replica.model.end(self.minters.keys().map(|actor| actor.0));
+        }
         Ok(())
     }
 

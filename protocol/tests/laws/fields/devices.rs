@@ -45,7 +45,9 @@ impl Device {
             let delta = self.bind(cluster, actor, &dated, found)?;
             if cluster.accepts(at, &delta.object, true) {
                 let delta = cluster.store(at, actor, &dated, delta)?;
-                self.copy.iter_mut().for_each(|copy| copy.merge(&delta));
+                if let Some(copy) = &mut self.copy {
+                    copy.merge(&delta);
+                }
             } else {
                 let adds =
                     dated.request.parts().iter().any(|(_, part)| matches!(part, Change::Add(_) | Change::Append(_)));
@@ -56,7 +58,9 @@ impl Device {
                 cluster.note(format_args!("refused"));
             }
         }
-        self.copy.iter_mut().for_each(|copy| copy.clone_from(&cluster.replicas[at]));
+        if let Some(copy) = &mut self.copy {
+            copy.clone_from(&cluster.replicas[at]);
+        }
         Ok(())
     }
 

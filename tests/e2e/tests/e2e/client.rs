@@ -176,11 +176,17 @@ async fn operations_of_a_batch_share_the_object_that_they_are_based_on() {
     let key = app(&client).await.collection("users").unwrap().key("long").unwrap();
     let elements = (0..2_000).map(|number| Operation::SetAdd { element: Element::Int(number) });
     let mut batch = client.batch().deadline(Duration::from_secs(600));
-    elements.clone().for_each(|operation| batch.operate(&key, operation));
+    for operation in elements.clone() {
+        batch.operate(&key, operation);
+    }
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
 
     let (snapshot, mut batch) = (key.read().await.unwrap(), client.batch());
-    let fill = || elements.for_each(|operation| batch.operate_on(&key, &snapshot, operation));
+    let fill = || {
+        for operation in elements {
+            batch.operate_on(&key, &snapshot, operation);
+        }
+    };
     let allocated = allocation_counter::measure(fill).bytes_total as usize;
     assert!(allocated < 2_000 * 2_000 * size_of::<i64>(), "{allocated} bytes");
 }
@@ -324,7 +330,9 @@ async fn a_batch_writes_documents_and_one_that_is_put_back_keeps_later_additions
     batch.put(&one, &json!({ "id": u64::MAX, "votes": 1 })).unwrap();
     batch.patch(&other, Patch::new().put("id", &(u64::MAX - 1)).put("to", &json!({ "city": "Turin" }))).unwrap();
     assert!(batch.patch(&other, Patch::new().add("a..b", 1).add("c", 1)).is_err());
-    batch.send().await.unwrap().into_iter().for_each(|response| drop(response.unwrap()));
+    for response in batch.send().await.unwrap() {
+        drop(response.unwrap());
+    }
     other.patch(Patch::new().put("to.zip", &7)).await.unwrap();
     assert_eq!(other.get::<Value>().await.unwrap().unwrap()["to"], json!({ "city": "Turin", "zip": 7 }));
 

@@ -37,7 +37,9 @@ impl Running {
 
     /// Submits the requested effects and handles one batch of responses.
     fn step(&mut self) {
-        self.out.drain(..).for_each(|effect| self.threads.add(effect));
+        for effect in self.out.drain(..) {
+            self.threads.add(effect);
+        }
         self.threads.submit(self.store.pressure());
         for done in self.done.blocking_recv().expect("the threads are running").1 {
             self.store.handle(done, &mut self.out, &mut self.events);

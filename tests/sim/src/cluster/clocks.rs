@@ -50,8 +50,12 @@ impl Sim {
         wrong.truncate(self.world.dice.pick(&[1, wrong.len() / 2 + 1, wrong.len()]));
         let set = if may_lag && self.world.dice.percent(30) { Act::SetClockBack } else { Act::SetClock };
         for (error, restarts) in [(ERROR, true), (Duration::ZERO, self.world.dice.percent(50))] {
-            wrong.iter().filter(|_| restarts).for_each(|node| self.world.act(Act::Crash(*node)));
-            wrong.iter().flat_map(|node| [set(*node, error), Act::Boot(*node)]).for_each(|act| self.world.act(act));
+            for node in wrong.iter().filter(|_| restarts) {
+                self.world.act(Act::Crash(*node));
+            }
+            for act in wrong.iter().flat_map(|node| [set(*node, error), Act::Boot(*node)]) {
+                self.world.act(act);
+            }
             for _ in 0..if error.is_zero() { 2 } else { 8 } {
                 self.run_for(Duration::from_millis(700));
                 let key = self.world.dice.pick(&PUT_KEYS);

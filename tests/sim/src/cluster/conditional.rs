@@ -71,8 +71,12 @@ impl Sim {
             }
         }
 
-        callers.calls.findings().into_iter().for_each(|finding| self.world.find("linearizability", finding));
-        callers.calls.endings().for_each(|ending| self.world.count(ending));
+        for finding in callers.calls.findings() {
+            self.world.find("linearizability", finding);
+        }
+        for ending in callers.calls.endings() {
+            self.world.count(ending);
+        }
         self.world.inspect();
     }
 

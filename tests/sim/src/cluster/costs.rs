@@ -31,13 +31,17 @@ pub fn table(allocations: fn() -> u64) -> String {
     let element = |n: u64| Element::Int((n % SET_ELEMENTS).cast_signed());
 
     let mut out = format!("{:<20}", "");
-    HEAD.iter().for_each(|name| _ = write!(out, "{name:>15}"));
+    for name in HEAD.iter() {
+        _ = write!(out, "{name:>15}");
+    }
 
     for n in 0..KEYS {
         bench.write("key", n, Operation::Put { value: value(n) });
         bench.write("counter", n, Operation::CounterAdd { by: 1 });
     }
-    (0..SET_ELEMENTS).for_each(|n| bench.write("set", 0, Operation::SetAdd { element: element(n) }));
+    for n in 0..SET_ELEMENTS {
+        bench.write("set", 0, Operation::SetAdd { element: element(n) });
+    }
 
     for (name, operate) in [
         ("put of 256 B", &|bench: &mut Bench, n| bench.write("key", n % KEYS, Operation::Put { value: value(n) })),
@@ -47,7 +51,9 @@ pub fn table(allocations: fn() -> u64) -> String {
     ] as [(&str, &dyn Fn(&mut Bench, u64)); 4]
     {
         let before = bench.used();
-        (0..COUNT).for_each(|n| operate(&mut bench, n));
+        for n in 0..COUNT {
+            operate(&mut bench, n);
+        }
         let _ = write!(out, "\n{name:<20}");
         for (now, before) in bench.used().into_iter().zip(before) {
             let _ = write!(out, "{:>15.1}", (now - before) as f64 / COUNT as f64);

@@ -33,7 +33,9 @@ impl Scenario {
         self.limits = Limits::default();
         self.rots = false;
         self.keyspaces.truncate(2);
-        self.script.iter_mut().for_each(|(at, _)| *at *= 8);
+        for (at, _) in self.script.iter_mut() {
+            *at *= 8;
+        }
         self.faults.pause_ms = dice.pick(&[(200, 2_000), (2_000, 10_000), (5_000, 20_000)]);
 
         // A second process would take the place of an original that is away.
@@ -127,7 +129,9 @@ impl Sim {
         }
         self.run_for(Duration::from_millis(7 * day_ms as u64));
         self.world.act(Act::Free(links));
-        (0..SPLIT_WRITES_COUNT / 2).for_each(|_| users.step(self));
+        for _ in 0..SPLIT_WRITES_COUNT / 2 {
+            users.step(self);
+        }
         self.await_horizon(1)
     }
 
@@ -193,7 +197,9 @@ impl Sim {
     }
 
     fn report(&mut self, users: &mut Users) {
-        users.findings.drain(..).for_each(|fault| self.world.find("ledger", fault));
+        for fault in users.findings.drain(..) {
+            self.world.find("ledger", fault);
+        }
     }
 
     /// Sends a request of a session to a node that runs.

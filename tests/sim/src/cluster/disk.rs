@@ -273,7 +273,9 @@ impl State {
 
     /// Gives the open files and the lock of one name another one.
     fn follow(&mut self, from: &str, to: &str) {
-        self.open.values_mut().filter(|name| *name == from).for_each(|name| to.clone_into(name));
+        for name in self.open.values_mut().filter(|name| *name == from) {
+            to.clone_into(name);
+        }
         if self.locked.remove(from) {
             self.locked.insert(to.to_owned());
         }
@@ -325,7 +327,11 @@ impl Content {
                         change.apply(&mut bytes);
                     }
                 }
-                Survival::SomeSectors => change.sectors().filter(|_| coin(random)).for_each(|s| s.apply(&mut bytes)),
+                Survival::SomeSectors => {
+                    for s in change.sectors().filter(|_| coin(random)) {
+                        s.apply(&mut bytes);
+                    }
+                }
             }
         }
         Self::synced(bytes)

@@ -53,7 +53,9 @@ impl Scenario {
         }
 
         // Disks are lost, and nodes join, when there are documents and indexes.
-        self.script.iter_mut().for_each(|(at, _)| *at += WORK / 4);
+        for (at, _) in self.script.iter_mut() {
+            *at += WORK / 4;
+        }
         // A second process would take the place of an original that is cut off.
         for _ in 0..if self.duplicates.is_empty() { 3 } else { 0 } {
             let (node, from) = (dice.index(self.nodes), dice.millis((0, WORK.as_millis() as u64)));
@@ -95,10 +97,14 @@ impl Sim {
             application.drain();
             // The first pass may have to repeat writes.
             for _ in 0..2 {
-                (0..HOT_COUNT).for_each(|index| application.advance_hot(index, true));
+                for index in 0..HOT_COUNT {
+                    application.advance_hot(index, true);
+                }
                 application.drain();
             }
-            (0..=usize::from(application.must_read_keyspaces())).for_each(|space| application.read_indexes(space));
+            for space in 0..=usize::from(application.must_read_keyspaces()) {
+                application.read_indexes(space);
+            }
         }
 
         let Application { documents, reads, searches, .. } = application;
@@ -108,7 +114,9 @@ impl Sim {
                 Err(fault) => self.world.find("documents", fault),
             }
         }
-        searches.iter().for_each(|search| search.check(&mut self.world, &documents));
+        for search in searches.iter() {
+            search.check(&mut self.world, &documents);
+        }
         self.world.inspect();
     }
 
@@ -302,7 +310,9 @@ impl Application<'_> {
 
     /// Repeats the outbox once, and waits for all responses.
     fn drain(&mut self) {
-        (0..self.outbox.len()).for_each(|_| self.repeat());
+        for _ in 0..self.outbox.len() {
+            self.repeat();
+        }
         while !self.in_flight.is_empty() && self.sim.world.findings.is_empty() {
             self.receive_for(DEADLINE / 20);
         }
@@ -405,7 +415,9 @@ impl Application<'_> {
                 ("indexed pages while a node catches up", status.members.iter().any(|member| member.catching_up)),
                 ("indexed pages after a purge", metric(&status, "gc_purged_rows") > 0),
             ];
-            circumstances.into_iter().filter(|(_, holds)| *holds).for_each(|(event, _)| world.count(event));
+            for (event, _) in circumstances.into_iter().filter(|(_, holds)| *holds) {
+                world.count(event);
+            }
         }
     }
 }

@@ -26,7 +26,9 @@ use super::{Sim, oracle};
 impl Sim {
     /// Ends all faults, and checks the result of the history.
     pub(super) fn end(&mut self) {
-        self.clients.iter_mut().for_each(Client::stop);
+        for client in self.clients.iter_mut() {
+            client.stop();
+        }
         let all = (0..self.world.nodes()).filter_map(|node| self.world.status(node));
         if all.map(|status| metric(&status, "hints_refused")).sum::<u64>() > 0 {
             self.world.count("hints refused");

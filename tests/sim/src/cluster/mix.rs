@@ -23,7 +23,9 @@ impl Scenario {
         // Use one replication class for all keyspaces, because repairing and moving the partitions of several classes
         // would take most of the time.
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), with_one_write]);
-        self.keyspaces.iter_mut().for_each(|(_, spec)| spec.class = ReplicationClass { n, r, w });
+        for (_, spec) in self.keyspaces.iter_mut() {
+            spec.class = ReplicationClass { n, r, w };
+        }
 
         if grows {
             self.grow(dice);

@@ -270,16 +270,30 @@ fn flatten(view: &View, path: &[String], shown: &mut BTreeSet<Located>) {
     let mut insert = |item: Item| _ = shown.insert((path.to_vec(), item));
     match view {
         View::Absent | View::Flag(false) | View::Counter(_) => {}
-        View::Register { values } => values.iter().for_each(|value| insert(Item::Value(value.bytes.to_vec()))),
+        View::Register { values } => {
+            for value in values.iter() {
+                insert(Item::Value(value.bytes.to_vec()));
+            }
+        }
         View::Flag(true) => insert(Item::Flag),
-        View::Set(elements) => elements.iter().for_each(|element| insert(Item::Element(element.clone()))),
+        View::Set(elements) => {
+            for element in elements.iter() {
+                insert(Item::Element(element.clone()));
+            }
+        }
         View::Map(fields) => {
             for (field, views) in fields {
                 let inner: Vec<String> = path.iter().cloned().chain([field.clone()]).collect();
-                views.iter().for_each(|view| flatten(view, &inner, shown));
+                for view in views.iter() {
+                    flatten(view, &inner, shown);
+                }
             }
         }
-        View::Conflict(views) => views.iter().for_each(|view| flatten(view, path, shown)),
+        View::Conflict(views) => {
+            for view in views.iter() {
+                flatten(view, path, shown);
+            }
+        }
     }
 }
 

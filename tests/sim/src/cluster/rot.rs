@@ -28,7 +28,9 @@ impl Sim {
 
         self.world.act(Act::Halt(node));
         let rotten: usize = objects.iter().filter(|object| self.world.rot(node, object)).count();
-        self.history.keys.iter().step_by(3).for_each(|key| flip_key(&self.world.disk(node), &key.place));
+        for key in self.history.keys.iter().step_by(3) {
+            flip_key(&self.world.disk(node), &key.place);
+        }
         self.world.act(Act::Boot(node));
         if !self.wait_until_serving() {
             return;
@@ -55,7 +57,9 @@ impl Sim {
         if damaged > 0 {
             self.world.find("rot", format!("of {rotten} rows {damaged} are still damaged"));
         }
-        (0..rotten).for_each(|_| self.world.count("rows rotten"));
+        for _ in 0..rotten {
+            self.world.count("rows rotten");
+        }
     }
 }
 
@@ -68,7 +72,9 @@ fn flip_key(disk: &SimDisk, place: &Place) {
         let file = disk.bytes(&name);
         let leaves = (0..file.len()).step_by(PAGE_BYTES).filter(|page| file[*page] == LEAF);
         let found = leaves.flat_map(|page| page..page + PAGE_BYTES).filter(|at| file[*at..].starts_with(position));
-        found.for_each(|at| disk.flip(&name, at + position.len() - 1, 1));
+        for at in found {
+            disk.flip(&name, at + position.len() - 1, 1);
+        }
     }
 }
 

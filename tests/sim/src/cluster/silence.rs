@@ -60,7 +60,9 @@ pub fn add_past_silent_replicas() -> Adds {
             sim.world.act(begin);
             adds.add(&mut sim, &place);
             sim.run_for(Duration::from_secs(5));
-            end.into_iter().for_each(|end| sim.world.act(end));
+            if let Some(end) = end {
+                sim.world.act(end);
+            }
             rest(&mut sim);
         }
     }

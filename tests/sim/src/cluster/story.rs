@@ -215,7 +215,10 @@ impl Sim {
             Step::Shows(node, values) => return self.demand_shown(&telling.place, part(node), values),
             Step::ShowsIfAny(node, values) => {
                 let got = self.try_read(&telling.place, part(node));
-                return got.into_iter().for_each(|got| self.check_shown(&got, values));
+                if let Some(got) = got {
+                    self.check_shown(&got, values);
+                }
+                return;
             }
             Step::CallsNothingAbsent(node) => return self.check_not_called_absent(&telling.place, part(node)),
             Step::ServesOnce(node, seconds) => return self.check_serves_once(part(node), seconds),

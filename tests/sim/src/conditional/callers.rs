@@ -114,7 +114,10 @@ impl Callers {
         let caller = &mut self.callers[index];
         let Some(open) = caller.open.as_mut().filter(|open| open.number == number) else {
             // A late response is as true as any other.
-            return response.into_iter().for_each(|response| self.calls.end(number, now.0, response));
+            if let Ok(response) = response {
+                self.calls.end(number, now.0, response);
+            }
+            return;
         };
 
         match response {

@@ -79,7 +79,9 @@ pub fn run(seed: u64, broken: Option<Rule>) -> Vec<String> {
     model.run_until(model.now + RECOVERY_MAX);
 
     let stuck = model.callers.next_wake().map(|_| "a key cannot be read, long after the faults stopped".to_owned());
-    (0..NODES_COUNT).for_each(|node| model.check_invariants(node));
+    for node in 0..NODES_COUNT {
+        model.check_invariants(node);
+    }
     // The checker of histories must notice a broken rule without help.
     let violation = model.violation.filter(|_| broken.is_none());
     model.callers.calls.findings().into_iter().chain(stuck).chain(violation).collect()
@@ -132,8 +134,10 @@ impl Model {
                     self.feed(node, ProposerInput::Tick);
                 }
             }
-            if self.agenda.next_at().is_some_and(|at| at <= self.now) {
-                self.agenda.pop().into_iter().for_each(|(_, event)| self.happen(event));
+            if self.agenda.next_at().is_some_and(|at| at <= self.now)
+                && let Some((_, event)) = self.agenda.pop()
+            {
+                self.happen(event);
             }
         }
     }
@@ -169,7 +173,9 @@ impl Model {
             Event::Pull { to, from } => {
                 // The source first learns that the store was replaced.
                 self.nodes[from].losses[to] = self.nodes[to].losses[to];
-                self.nodes[from].rows.clone().into_iter().for_each(|(place, row)| self.merge(to, place, &row));
+                for (place, row) in self.nodes[from].rows.clone() {
+                    self.merge(to, place, &row);
+                }
                 self.nodes[to].sources.remove(&from);
             }
             Event::Fault if self.now < Instant(0) + FAULTS_LAST => self.fault(),

@@ -106,7 +106,9 @@ impl Model {
         self.calendar.today = self.calendar.today.plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS + 2);
         self.exchange_all();
         self.settle();
-        (0..3).for_each(|replica| self.purge(replica));
+        for replica in 0..3 {
+            self.purge(replica);
+        }
         self.exchange_all();
         self.replicas.iter().all(|replica| replica.row == self.replicas[0].row)
     }

@@ -80,7 +80,9 @@ impl Users {
 
     /// Notes that all hints have reached their holders.
     pub(crate) fn require_all_acks(&mut self) {
-        self.keys.iter_mut().for_each(Key::require_all_acks);
+        for key in self.keys.iter_mut() {
+            key.require_all_acks();
+        }
     }
 
     /// Reads a key, and checks the response. Some responses are merged into the copy, which is checked, too.

@@ -377,7 +377,9 @@ impl World {
     fn say(&mut self, line: impl FnOnce(&Self) -> String) {
         if self.trace.is_some() {
             let line = format!("{:4} {}", self.step, line(self));
-            self.trace.iter_mut().for_each(|trace| trace.push(line.clone()));
+            if let Some(trace) = &mut self.trace {
+                trace.push(line.clone());
+            }
         }
     }
 

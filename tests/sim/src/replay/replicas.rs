@@ -52,7 +52,9 @@ impl Replica {
     pub(super) fn exchange_all(replicas: &mut [Self; 3]) {
         let states: Vec<Bytes> = replicas.iter().map(|replica| replica.object.encode()).collect();
         for replica in replicas {
-            states.iter().for_each(|state| replica.receive(state));
+            for state in states.iter() {
+                replica.receive(state);
+            }
         }
     }
 

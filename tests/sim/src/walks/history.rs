@@ -130,7 +130,9 @@ impl WalkHistory {
         let file = disk.bytes("rows.redb");
         for (_, value) in self.owed[0].iter().flat_map(Object::siblings).step_by(3).take(3) {
             let is_there = |at: &usize| file[*at] == value.bytes[0] && file[*at..].starts_with(&value.bytes);
-            (0..file.len()).filter(is_there).for_each(|at| disk.flip("rows.redb", at + 1, 0));
+            for at in (0..file.len()).filter(is_there) {
+                disk.flip("rows.redb", at + 1, 0);
+            }
         }
         self.replicas.restart(1, disk);
     }

@@ -110,7 +110,9 @@ impl Side {
     }
 
     pub fn end_snapshots(&mut self) {
-        self.server.expire(Instant(u64::MAX)).into_iter().for_each(|effect| self.serve(effect));
+        for effect in self.server.expire(Instant(u64::MAX)) {
+            self.serve(effect);
+        }
     }
 
     /// Returns the objects that a loss of power would leave of these keys.
@@ -178,7 +180,9 @@ impl Side {
                     request.partitions().iter().copied().filter(|_| from.0 == self.index || !is_catching_up).collect();
                 let walking = self.repair.walking(NodeId(from.0 as u64));
                 let effects = self.server.handle_request(self.now, from, request, Shown { shown, walking, is_purging });
-                effects.into_iter().for_each(|effect| self.serve(effect));
+                for effect in effects {
+                    self.serve(effect);
+                }
             }
             WalkMessage::Request(from, _, PeerRequest::Replica(request))
                 if request.place() != self.conduct.refused_key.as_ref() =>
@@ -203,16 +207,14 @@ impl Side {
                     self.respond(to, PeerResponse::Applied(Applied { store, cell: 0, lsn, known: Vec::new() }));
                 }
                 ReplicaEffect::Repair(RepairEvent::Tree { id, result }) => {
-                    self.server
-                        .on_read(self.now, CellId::HOME, id, result)
-                        .into_iter()
-                        .for_each(|effect| self.serve(effect));
+                    if let Some(effect) = self.server.on_read(self.now, CellId::HOME, id, result) {
+                        self.serve(effect);
+                    }
                 }
                 ReplicaEffect::Repair(RepairEvent::Ingested { id, .. }) => {
-                    self.ingests
-                        .remove(&id)
-                        .into_iter()
-                        .for_each(|request_id| self.tell(RepairInput::Ingested { request_id }));
+                    if let Some(request_id) = self.ingests.remove(&id) {
+                        self.tell(RepairInput::Ingested { request_id });
+                    }
                 }
                 ReplicaEffect::Failed(failure) => panic!("{failure}"),
                 _ => {}

@@ -65,9 +65,13 @@ fn recovers(nodes_count: usize, wiped_count: usize, gone_count: usize) {
     let others = others.map(|(name, class)| stage.create_as(name, KeyspaceSpec { class, ..USUAL }));
 
     let gone = 1 + wiped_count..=wiped_count + gone_count;
-    gone.clone().for_each(|node| stage.act(Act::Lose(node)));
+    for node in gone.clone() {
+        stage.act(Act::Lose(node));
+    }
     for act in [Act::Wipe, Act::Boot] {
-        (1..=wiped_count).for_each(|node| stage.act(act(node)));
+        for node in 1..=wiped_count {
+            stage.act(act(node));
+        }
     }
     stage.pause(NOTICED);
 

@@ -48,7 +48,9 @@ impl BackedUp {
     }
 
     fn after(&mut self, acts: &[Act]) -> &mut Self {
-        acts.iter().for_each(|act| self.stage.act(act.clone()));
+        for act in acts.iter() {
+            self.stage.act(act.clone());
+        }
         self.stage.pause(10);
         self
     }

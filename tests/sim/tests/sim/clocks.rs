@@ -23,15 +23,21 @@ fn cluster() -> (Stage, KeyspaceId) {
 
 /// Restarts nodes with clocks that are `days` ahead.
 fn restart(stage: &mut Stage, nodes: &[usize], days: u32) {
-    nodes.iter().for_each(|node| stage.act(Act::Crash(*node)));
-    nodes.iter().flat_map(|node| [Act::SetClock(*node, DAY * days), Act::Boot(*node)]).for_each(|act| stage.act(act));
+    for node in nodes.iter() {
+        stage.act(Act::Crash(*node));
+    }
+    for act in nodes.iter().flat_map(|node| [Act::SetClock(*node, DAY * days), Act::Boot(*node)]) {
+        stage.act(act);
+    }
     stage.pause(10);
 }
 
 /// Deletes a key, restarts all nodes on each of the next days, and returns whether the tombstone is gone.
 fn is_purged(stage: &mut Stage, keyspace: KeyspaceId) -> bool {
     stage.operate(0, keyspace, 0, Operation::Delete).unwrap();
-    (1..=3).for_each(|day| restart(stage, ALL, day));
+    for day in 1..=3 {
+        restart(stage, ALL, day);
+    }
     stage.pause(10);
     stage.sum("tombstones") == 0
 }
@@ -77,7 +83,9 @@ fn clocks_that_are_far_from_the_trusted_time_give_no_value_a_lifetime() {
         let sessions = stage.create_as("sessions", USUAL.with_ttl(Some(3_600)));
         let is_written =
             [(Act::SetClock as fn(_, _) -> _, 365), (Act::SetClockBack, 1), (Act::SetClock, 0)].map(|(set, days)| {
-                ALL.iter().for_each(|node| stage.act(set(*node, DAY * days)));
+                for node in ALL.iter() {
+                    stage.act(set(*node, DAY * days));
+                }
                 stage.pause(10);
                 assert_eq!(stage.warnings(0).contains("the last time that the cluster knows"), days > 0);
                 stage.write_through(0, sessions, 0).is_ok()
@@ -152,7 +160,9 @@ fn a_node_that_still_has_a_value_from_wrong_clocks_drops_no_later_put() {
         stage.pause(1);
         stage.read_through(2, keyspace, 0).unwrap();
         stage.pause(1);
-        ALL.iter().for_each(|node| stage.act(Act::Hear(*node)));
+        for node in ALL.iter() {
+            stage.act(Act::Hear(*node));
+        }
         stage.rest();
         shows(stage, keyspace, 2)
     });

@@ -47,7 +47,9 @@ fn a_crash_of_any_node_stops_no_key_for_half_a_second() {
     for crashed in 0..3 {
         let mut stage = Stage::new(3);
         let core = stage.create_as("core", CONSISTENT);
-        (0..12).for_each(|key| _ = stage.decide(0, core, key, INCREMENT).unwrap());
+        for key in 0..12 {
+            _ = stage.decide(0, core, key, INCREMENT).unwrap();
+        }
 
         stage.act(Act::Lose(crashed));
         for key in 0..12 {
@@ -67,7 +69,9 @@ fn a_node_with_an_empty_disk_makes_no_majority_with_a_node_that_has_missed_a_wri
     stage.act(Act::Lose(2));
     stage.decide(0, core, 0, INCREMENT).unwrap().unwrap();
 
-    [Act::Lose(0), Act::Wipe(1), Act::Boot(1), Act::Return(2)].into_iter().for_each(|act| stage.act(act));
+    for act in [Act::Lose(0), Act::Wipe(1), Act::Boot(1), Act::Return(2)] {
+        stage.act(act);
+    }
     stage.pause(30);
     for node in [1, 2] {
         assert!(stage.decide(node, core, 0, INCREMENT).is_err(), "node {node}");
@@ -94,7 +98,9 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     assert_eq!(stage.request_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));
     assert!(matches!(stage.request_as(1, 0, refill), PeerResponse::State { .. }));
 
-    [Act::Lose(0), Act::Return(0)].into_iter().for_each(|act| stage.act(act));
+    for act in [Act::Lose(0), Act::Return(0)] {
+        stage.act(act);
+    }
     stage.rest();
     stage.act(Act::Lose(2));
     assert!(stage.decide(0, core, 0, INCREMENT).is_err(), "also after a restart of node 0");
@@ -137,9 +143,13 @@ fn leases_end_unasked_and_not_early_after_their_proposers_have_lost_power() {
     for (pause, acts) in [(0, vec![Act::Lose(2)]), (0, power_cut.clone()), (10, power_cut)] {
         let mut stage = Stage::new(3);
         let core = stage.create_as("core", CONSISTENT);
-        (0..8).for_each(|key| _ = stage.decide(0, core, key, acquire(30)).unwrap().unwrap());
+        for key in 0..8 {
+            _ = stage.decide(0, core, key, acquire(30)).unwrap().unwrap();
+        }
         stage.pause(pause);
-        acts.into_iter().for_each(|act| stage.act(act));
+        for act in acts {
+            stage.act(act);
+        }
 
         stage.pause(21 - pause);
         assert!((0..8).all(|key| stores_lease(&mut stage, core, key)));

@@ -12,9 +12,13 @@ fn visitors_count() -> usize {
 fn stays_small(operations: &[Operation], expected: &View) {
     let mut crowd = Crowd::gather();
     let mut operations = operations.iter().cycle();
-    operations.by_ref().take(visitors_count() / 4).for_each(|operation| crowd.visit(operation));
+    for operation in operations.by_ref().take(visitors_count() / 4) {
+        crowd.visit(operation);
+    }
     let early = crowd.look();
-    operations.take(visitors_count() / 4 * 3).for_each(|operation| crowd.visit(operation));
+    for operation in operations.take(visitors_count() / 4 * 3) {
+        crowd.visit(operation);
+    }
     let late = crowd.look();
 
     assert_eq!(late.view, *expected);

@@ -51,7 +51,9 @@ impl Sequence {
 }
 
 fn play(stage: &mut Stage, acts: &[Act]) {
-    acts.iter().for_each(|act| stage.act(act.clone()));
+    for act in acts.iter() {
+        stage.act(act.clone());
+    }
     stage.pause(20);
 }
 
@@ -69,7 +71,10 @@ fn lose(stage: &mut Stage, node: usize, key: &RowKey, loss: Loss) {
         Loss::FlippedKey => {
             let file = disk.bytes("rows.redb");
             let places = (0..file.len()).filter(|at| file[*at..].starts_with(key));
-            return places.for_each(|at| disk.flip("rows.redb", at + key.len() - 1, 0));
+            for at in places {
+                disk.flip("rows.redb", at + key.len() - 1, 0);
+            }
+            return;
         }
         Loss::Row => "rows",
         Loss::Sums => "ranges",
@@ -97,7 +102,9 @@ fn a_split_does_not_hide_a_lost_row() {
         let mut sequence = Sequence::with(Loss::Row);
         let core = sequence.after(&[Hush(1, Talk::Repair), Boot(0), Boot(1)]).core;
         let partition = |key| row_key(core, CONSISTENT.class, key).partition();
-        (1..).filter(|key| partition(*key) == partition(0)).take(12).for_each(|key| _ = sequence.next(0, key));
+        for key in (1..).filter(|key| partition(*key) == partition(0)).take(12) {
+            _ = sequence.next(0, key);
+        }
         sequence.after(&[Halt(1), Boot(1)]).next(0, 0)
     });
 }

@@ -48,16 +48,22 @@ fn shown_count(stage: &mut Stage, keyspace: KeyspaceId) -> usize {
 }
 
 fn delete(stage: &mut Stage, keyspace: KeyspaceId, keys: Range<u32>) {
-    keys.for_each(|key| stage.operate(0, keyspace, key, Operation::Delete).unwrap());
+    for key in keys {
+        stage.operate(0, keyspace, key, Operation::Delete).unwrap();
+    }
 }
 
 fn act_on(stage: &mut Stage, act: fn(usize) -> Act, nodes: &[usize]) {
-    nodes.iter().for_each(|node| stage.act(act(*node)));
+    for node in nodes.iter() {
+        stage.act(act(*node));
+    }
 }
 
 #[test]
 fn the_model_keeps_its_promises_in_random_histories() {
-    tier::seeds([100, 1_000, 10_000]).for_each(|seed| assert_eq!(model::run(seed, None), [""; 0], "seed {seed}"));
+    for seed in tier::seeds([100, 1_000, 10_000]) {
+        assert_eq!(model::run(seed, None), [""; 0], "seed {seed}");
+    }
 }
 
 #[test]
@@ -95,7 +101,9 @@ fn tombstones_leave_every_node_when_their_writers_have_ended() {
     let (mut stage, keyspace) = cluster(3, USUAL);
     stage.write(keyspace, KEYS, None);
     delete(&mut stage, keyspace, 0..40);
-    (40..50).for_each(|key| stage.visit(keyspace, key, &Operation::Delete));
+    for key in 40..50 {
+        stage.visit(keyspace, key, &Operation::Delete);
+    }
 
     // The actor of a store ends tomorrow. A session may repeat its writes for longer.
     stage.purge(1);
@@ -109,7 +117,9 @@ fn tombstones_leave_every_node_when_their_writers_have_ended() {
 fn a_counter_keeps_its_value_and_purges_its_visitors() {
     let (mut stage, keyspace) = cluster(3, USUAL);
     for week in 1..=2 {
-        (0..150).for_each(|_| stage.visit(keyspace, 0, &Operation::CounterAdd { by: 2 }));
+        for _ in 0..150 {
+            stage.visit(keyspace, 0, &Operation::CounterAdd { by: 2 });
+        }
         stage.purge(SESSION_DAYS);
         let object = stage.read_through(1, keyspace, 0).unwrap();
         assert_eq!(object.view(Conflict::Siblings, WallTime(0)), View::Counter(300 * week));

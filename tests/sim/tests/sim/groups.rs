@@ -153,7 +153,9 @@ fn one_admin_stays_in_every_race_and_a_busy_one_is_removed_at_the_first_attempt(
 
         let (group, mut removal) = (teams.project(&[(EVE, "admin")]), 0);
         for round in 0..100 {
-            (0..3).for_each(|node| _ = teams.send(EVE, node, change(group, Publish(round % 2 == 0))));
+            for node in 0..3 {
+                _ = teams.send(EVE, node, change(group, Publish(round % 2 == 0)));
+            }
             if round == 30 {
                 removal = teams.send(ADA, 0, change(group, Remove(user_id(EVE))));
             }
@@ -288,7 +290,9 @@ fn a_group_that_was_left_goes_from_the_row_of_its_user_after_an_hour() {
             same([left, kept].map(|group| is_listed(teams, BOB, group)), [false, true])?;
             let value = state_at(teams, OPERATOR, row::<UserGroups>(teams, user_id(BOB))).value.unwrap();
             same(UserGroups::decode(&value).unwrap().groups.len(), count)?;
-            (0..3).for_each(|node| teams.world().act(Act::SetClock(node, Duration::from_secs(3_600))));
+            for node in 0..3 {
+                teams.world().act(Act::SetClock(node, Duration::from_secs(3_600)));
+            }
             teams.pause_ms(30_000);
         }
         Ok(())

@@ -37,7 +37,9 @@ impl Sequences {
 
     /// Performs the acts at once, and lets the cluster react.
     fn after(&mut self, acts: &[Act]) -> &mut Self {
-        acts.iter().for_each(|act| self.stage.act(act.clone()));
+        for act in acts.iter() {
+            self.stage.act(act.clone());
+        }
         self.stage.pause(20);
         self
     }

@@ -15,7 +15,9 @@ fn a_slow_rebuild_shows_its_progress_without_a_warning_and_follows_a_new_rate() 
     assert_eq!(refused.unwrap_err().code(), "bad_request");
     stage.set_repair_rate(0, slow).unwrap();
 
-    [Crash(0), Crash(1), Wipe(2), Boot(0), Boot(1), Boot(2)].into_iter().for_each(|act| stage.act(act));
+    for act in [Crash(0), Crash(1), Wipe(2), Boot(0), Boot(1), Boot(2)] {
+        stage.act(act);
+    }
     stage.pause(30);
     assert_eq!(stage.sum("repair_rate_limit_bytes"), 3 << 20, "the rate outlasts restarts and a lost disk");
     let early = stage.status(0).members.iter().find(|member| member.catching_up).unwrap().progress;

@@ -39,7 +39,9 @@ fn every_node_patches_and_replaces_a_document_without_a_context() {
         for writer in 0..4 {
             stage.operate(writer, keyspace, 0, creation()).unwrap();
             stage.pause(1);
-            (0..8).for_each(|voter| stage.operate(voter / 2, keyspace, 0, vote(voter)).unwrap());
+            for voter in 0..8 {
+                stage.operate(voter / 2, keyspace, 0, vote(voter)).unwrap();
+            }
             assert_eq!(shown(&mut stage, keyspace, conflict).unwrap(), r#"{"last":{"id":7},"votes":18}"#, "{name}");
         }
     }
@@ -65,10 +67,14 @@ fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_w
     let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000 });
     let docs = stage.create_as("docs", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::DeleteWins), ..USUAL });
     stage.purge(0);
-    (0..2).for_each(|key| stage.operate(0, docs, key, creation()).unwrap());
+    for key in 0..2 {
+        stage.operate(0, docs, key, creation()).unwrap();
+    }
     stage.operate(1, docs, 0, Operation::Delete).unwrap();
     assert_eq!(stage.operate(2, docs, 0, vote(1)), Err(RequestError::NoDocument));
-    (0..2).for_each(|key| stage.visit(docs, key, &vote(1)));
+    for key in 0..2 {
+        stage.visit(docs, key, &vote(1));
+    }
 
     stage.purge(1);
     assert!(shown(&mut stage, docs, Conflict::Lww).is_some());
@@ -87,7 +93,9 @@ fn additions_expire_with_their_number() {
             .create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL }.with_ttl(Some(3_600)));
         stage.operate(0, keyspace, 0, creation()).unwrap();
         stage.pause(1);
-        (0..4).for_each(|voter| stage.operate(voter, keyspace, 0, vote(voter)).unwrap());
+        for voter in 0..4 {
+            stage.operate(voter, keyspace, 0, vote(voter)).unwrap();
+        }
         assert_eq!(shown(&mut stage, keyspace, conflict).unwrap(), r#"{"last":{"id":3},"votes":14}"#, "{name}");
         assert!(stage.read_through(0, keyspace, 0).unwrap().is_absent(conflict, WallTime(u64::MAX)), "{name}");
     }

@@ -41,7 +41,9 @@ impl Replicas {
             KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
         let keyspace = stage.create_as("app", spec);
         stage.create_index("app", IndexSpec { collection: "room".into(), path: "a".parse().unwrap(), across: false });
-        ALL.iter().for_each(|node| stage.act(Act::Hush(*node, Talk::Repair)));
+        for node in ALL.iter() {
+            stage.act(Act::Hush(*node, Talk::Repair));
+        }
         Self { stage, keyspace, writes_count: 0 }
     }
 

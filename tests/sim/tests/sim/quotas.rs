@@ -47,14 +47,18 @@ fn operate(stage: &mut Stage, node: usize, place: Place, operation: Operation) -
 fn a_pattern_limits_each_user_across_nodes_and_restarts_until_deletes_make_room() {
     let (mut stage, all) = (Stage::new(4), [0, 1, 2, 3]);
     let app = stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
-    (0..6).for_each(|number| {
-        operate(&mut stage, 0, list(app, "ada", number), Operation::Put { value: value() }).unwrap()
-    });
+    for number in 0..6 {
+        operate(&mut stage, 0, list(app, "ada", number), Operation::Put { value: value() }).unwrap();
+    }
     set(&mut stage, 1, "app/user:*", Some(5_000));
     await_use(&mut stage, &all, 6);
 
-    all.iter().for_each(|node| stage.act(Act::Lose(*node)));
-    all.iter().for_each(|node| stage.act(Act::Return(*node)));
+    for node in all.iter() {
+        stage.act(Act::Lose(*node));
+    }
+    for node in all.iter() {
+        stage.act(Act::Return(*node));
+    }
     stage.rest();
     await_use(&mut stage, &all, 6);
     assert_eq!(stage.quotas(2, QuotaRequest::List)[0].fullest, "app/user:ada".parse().ok());
@@ -65,9 +69,13 @@ fn a_pattern_limits_each_user_across_nodes_and_restarts_until_deletes_make_room(
     }
 
     stage.act(Act::Lose(3));
-    (0..3).for_each(|number| operate(&mut stage, number, list(app, "ada", number), Operation::Delete).unwrap());
+    for number in 0..3 {
+        operate(&mut stage, number, list(app, "ada", number), Operation::Delete).unwrap();
+    }
     await_use(&mut stage, &all[..3], 3);
-    (0..3).for_each(|node| operate(&mut stage, node, list(app, "ada", 9), Operation::Enable).unwrap());
+    for node in 0..3 {
+        operate(&mut stage, node, list(app, "ada", 9), Operation::Enable).unwrap();
+    }
 }
 
 #[test]
@@ -75,7 +83,9 @@ fn a_full_keyspace_is_repaired_and_moved_and_keeps_its_use() {
     let mut stage = Stage::new(4);
     let app = stage.create_as("app", USUAL);
     stage.act(Act::Lose(2));
-    (0..8).for_each(|key| stage.operate(0, app, key, Operation::Put { value: value() }).unwrap());
+    for key in 0..8 {
+        stage.operate(0, app, key, Operation::Put { value: value() }).unwrap();
+    }
     set(&mut stage, 0, "app", Some(1));
     stage.act(Act::Return(2));
     stage.rest();
@@ -89,7 +99,9 @@ fn a_full_keyspace_is_repaired_and_moved_and_keeps_its_use() {
     assert_eq!(["live_rows", "quotas_exceeded"].map(|metric| stage.sum(metric)), [24, 3]);
 
     set(&mut stage, 1, "app", None);
-    (0..3).for_each(|node| stage.write_through(node, app, 9).unwrap());
+    for node in 0..3 {
+        stage.write_through(node, app, 9).unwrap();
+    }
 }
 
 #[test]
@@ -98,7 +110,9 @@ fn expiry_frees_a_quota() {
     let cache = stage
         .create_as("cache", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(20)));
     set(&mut stage, 0, "cache", Some(1_500));
-    (0..2).for_each(|key| stage.operate(0, cache, key, Operation::Put { value: value() }).unwrap());
+    for key in 0..2 {
+        stage.operate(0, cache, key, Operation::Put { value: value() }).unwrap();
+    }
     assert_eq!(stage.write_through(0, cache, 9), exceeded("cache", 1_500));
     await_use(&mut stage, &[0, 1, 2], 2);
     await_use(&mut stage, &[0, 1, 2], 0);
@@ -112,7 +126,9 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
     let put = || Change::Put { value: value(), condition: Condition::Always };
     stage.decide(0, core, 0, put()).unwrap().unwrap();
     set(&mut stage, 0, "core", Some(0));
-    (0..2).for_each(|key| assert_eq!(stage.decide(1, core, key, put()), exceeded("core", 0)));
+    for key in 0..2 {
+        assert_eq!(stage.decide(1, core, key, put()), exceeded("core", 0));
+    }
     stage.decide(2, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
 
     // Some of these keys have no primary left that could check them.
@@ -121,7 +137,9 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
     set(&mut stage, 0, "app", Some(0));
     stage.act(Act::Lose(2));
     stage.pause(20);
-    (0..20).for_each(|key| assert_eq!(stage.put(0, &Stage::place(app, key), 1, 0), exceeded("app", 0)));
+    for key in 0..20 {
+        assert_eq!(stage.put(0, &Stage::place(app, key), 1, 0), exceeded("app", 0));
+    }
 }
 
 #[test]

@@ -46,7 +46,9 @@ fn a_node_that_starts_alone_with_a_clock_far_ahead_takes_no_bytes() {
     stage.write(keyspace, 0..1, Some(Duration::from_secs(3_600)));
     stage.pause(SWEPT);
 
-    (0..3).for_each(|node| stage.act(Act::Crash(node)));
+    for node in 0..3 {
+        stage.act(Act::Crash(node));
+    }
     stage.act(Act::SetClock(2, Duration::from_secs(86_400)));
     for node in [2, 1, 0] {
         stage.act(Act::Boot(node));

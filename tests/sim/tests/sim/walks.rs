@@ -62,9 +62,13 @@ fn run_under_writes(replicas: &mut Replicas, count: u64) {
         let Replicas { sides, dice, .. } = replicas;
         if dice.percent(15) {
             let (key, delta) = (&keys[dice.index(keys.len())], value(dice, Day(9), 16));
-            sides.iter_mut().for_each(|side| side.write(key, &delta));
+            for side in sides.iter_mut() {
+                side.write(key, &delta);
+            }
         }
-        sides.iter_mut().filter(|_| dice.percent(2)).for_each(|side| side.flush());
+        for side in sides.iter_mut().filter(|_| dice.percent(2)) {
+            side.flush();
+        }
     }
 }
 
@@ -127,7 +131,9 @@ fn writes_after_a_cut_are_no_differences_although_only_one_side_has_flushed_them
     }
     for key in rows((0..2_000).step_by(10)) {
         let delta = value(&mut replicas.dice, Day(9), 16);
-        replicas.sides.iter_mut().for_each(|side| side.write(&key, &delta));
+        for side in replicas.sides.iter_mut() {
+            side.write(&key, &delta);
+        }
     }
     replicas.sides[1].flush();
     replicas.sides[1].settle();
@@ -206,7 +212,9 @@ fn a_pull_ends_without_an_object_that_is_too_large_but_its_partition_does_not_co
         let PeerResponse::Repair(RepairResponse::Page(page)) = response else { return };
         let PageContent::Rows { packed, .. } = &mut page.content else { return };
         let mut rows = unpack_rows(packed).unwrap();
-        rows.iter_mut().filter(|(position, _)| position.ends_with(b"0003")).for_each(|(_, object)| *object = None);
+        for (_, object) in rows.iter_mut().filter(|(position, _)| position.ends_with(b"0003")) {
+            *object = None;
+        }
         *packed = Bytes::from([&[0; 4], &codec::encode(&rows)[..]].concat());
     };
     pull(&mut replicas);

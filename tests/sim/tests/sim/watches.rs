@@ -26,7 +26,11 @@ fn a_write_gives_each_watcher_one_event_and_costs_the_same_messages_for_any_numb
 
     // Two other replicas each get a request for changes and one for the object, and respond to both.
     for (more, count) in [(1, 1), (39, 40)] {
-        stage.traffic(|stage| (0..more).for_each(|_| stage.add_watcher(0, Stage::place(app, 0))));
+        stage.traffic(|stage| {
+            for _ in 0..more {
+                stage.add_watcher(0, Stage::place(app, 0));
+            }
+        });
         let (events, messages) = write(&mut stage);
         assert_eq!(events, count);
         assert!(messages <= unwatched + 8 + NOISE, "{messages} messages, and {unwatched} without watchers");
@@ -46,7 +50,11 @@ fn one_copy_of_a_large_object_moves_for_a_watch_or_a_scan_at_a_node_without_it()
         stage.operate(0, app, 0, Operation::Put { value: Value::json("1".repeat(BYTES as usize)) }).unwrap();
     };
     let unwatched = stage.traffic(put)[2] / BYTES;
-    stage.traffic(|stage| (0..8).for_each(|number| stage.add_watcher(number % 4, Stage::place(app, 0))));
+    stage.traffic(|stage| {
+        for number in 0..8 {
+            stage.add_watcher(number % 4, Stage::place(app, 0));
+        }
+    });
     let [events, _, bytes] = stage.traffic(put);
     assert_eq!((events, bytes / BYTES), (8, unwatched + 1));
 

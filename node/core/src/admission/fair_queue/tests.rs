@@ -28,7 +28,9 @@ proptest! {
     ) {
         let mut queue = FairQueue::new();
         for (credential, &(weight, cost, subjects_count)) in (0..).zip(&credentials) {
-            (0..subjects_count).for_each(|subject| queue.push(Tenant { credential, subject, weight }, cost));
+            for subject in 0..subjects_count {
+                queue.push(Tenant { credential, subject, weight }, cost);
+            }
         }
         let mut served = vec![0.0; credentials.len()];
         for _ in 0..200 {
@@ -92,7 +94,9 @@ fn a_tenant_that_is_idle_between_its_items_keeps_its_debt() {
 #[test]
 fn a_new_tenant_waits_for_one_item_of_each_credential_at_most() {
     let mut queue = FairQueue::new();
-    (0..300).for_each(|subject| queue.push(tenant(subject % 3, subject), 1 + subject));
+    for subject in 0..300 {
+        queue.push(tenant(subject % 3, subject), 1 + subject);
+    }
     for credential in 3..50 {
         queue.push(tenant(credential, 0), 1);
         assert!((0..4).any(|_| cycle(&mut queue).0.credential == credential));
@@ -134,7 +138,9 @@ fn a_stream_of_new_subjects_starves_no_other_and_leaves_no_state() {
         assert!(subjects_count(&queue) < 8);
     }
     assert!(old_count >= 200, "{old_count}");
-    (0..3).for_each(|_| _ = cycle(&mut queue));
+    for _ in 0..3 {
+        _ = cycle(&mut queue);
+    }
     assert_eq!(subjects_count(&queue), 1);
 }
 
@@ -164,7 +170,9 @@ fn a_corrupt_queue_is_reported() {
 #[test]
 fn a_search_passes_a_crowd_of_blocked_subjects_in_a_few_steps() {
     let (mut queue, mut steps_count) = (FairQueue::new(), 0);
-    (0..1_000).for_each(|subject| queue.push(tenant(1, subject), false));
+    for subject in 0..1_000 {
+        queue.push(tenant(1, subject), false);
+    }
     queue.push(tenant(2, 0), true);
     let found = queue.pop_where(|_, is_ready| {
         steps_count += 1;

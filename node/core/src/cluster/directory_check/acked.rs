@@ -58,7 +58,9 @@ impl Acked {
 
     /// Moves the acks of `later` here.
     pub(super) fn take_over(&mut self, later: &mut Self) {
-        std::mem::take(&mut later.last).into_iter().for_each(|(sender, lsn)| self.note_lsn(sender, lsn));
+        for (sender, lsn) in std::mem::take(&mut later.last) {
+            self.note_lsn(sender, lsn);
+        }
     }
 
     fn note_lsn(&mut self, sender: Sender, lsn: Lsn) {
@@ -112,7 +114,9 @@ mod tests {
     #[test]
     fn a_process_that_lacks_an_acknowledged_write_runs_on_an_outdated_copy() {
         let mut acked = Acked::default();
-        [ack(0, 5), ack(1, 9), ack(1, 8)].iter().for_each(|ack| acked.note(1, ack));
+        for ack in &[ack(0, 5), ack(1, 9), ack(1, 8)] {
+            acked.note(1, ack);
+        }
         assert!(acked.is_beyond(&claim(2, [5, 8])), "its second store ends before that ack");
         assert!(!acked.is_beyond(&claim(2, [5, 9])), "it has all");
         assert!(!acked.is_beyond(&claim(1, [0, 0])), "its own acks may overtake its claim");

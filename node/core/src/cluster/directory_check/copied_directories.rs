@@ -34,7 +34,9 @@ impl<T> DuplicateClaims<T> {
 
     /// Ends the wait for a process, because the connection to it is lost.
     pub(super) fn lose(&mut self, node: NodeId) {
-        self.disputed.values_mut().filter(|(claim, _)| claim.from == node).for_each(|(_, until)| *until = Instant(0));
+        for (_, until) in self.disputed.values_mut().filter(|(claim, _)| claim.from == node) {
+            *until = Instant(0);
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -117,7 +119,9 @@ impl<T: Copy> DirectoryCheck<T> {
     pub(super) fn expire_claim_probes(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
         let disputed = &mut self.duplicate_claims.disputed;
         let gone = disputed.take_if(|_, (_, until)| *until <= now);
-        gone.into_iter().for_each(|(_, (claim, _))| self.witness.note_claim(claim, out));
+        for (_, (claim, _)) in gone {
+            self.witness.note_claim(claim, out);
+        }
     }
 
     /// Handles the news that another process of this node is running. These stores will lack the writes that

@@ -78,7 +78,9 @@ impl<T: Copy> Witness<T> {
 
     /// Writes the notes. If there is nothing new to write, responds to all claims that wait.
     pub(super) fn write_notes(&mut self, out: &mut Vec<Effect<T>>) {
-        self.waiting.iter_mut().for_each(|claim| claim.needs_next_write = false);
+        for claim in self.waiting.iter_mut() {
+            claim.needs_next_write = false;
+        }
         if std::mem::take(&mut self.notes.is_behind) {
             self.is_writing = true;
             self.notes.acked.has_advanced = false;

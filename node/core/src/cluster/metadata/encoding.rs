@@ -241,7 +241,9 @@ impl From<WireRecord> for KeyspaceRecord {
 
 fn set<T: Ord>(items: Vec<T>) -> GSet<T> {
     let mut set = GSet::new();
-    items.into_iter().for_each(|item| set.insert(item));
+    for item in items {
+        set.insert(item);
+    }
     set
 }
 

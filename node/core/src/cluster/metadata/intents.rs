@@ -378,7 +378,9 @@ fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut MetadataSta
     if sought.is_in(state) {
         // The state already has these roles, but a majority must still confirm them.
     } else if staged {
-        roles.into_iter().for_each(|(node, role)| _ = state.stage(node, role));
+        for (node, role) in roles {
+            _ = state.stage(node, role);
+        }
     } else if when == When::Unconditionally || state.may_publish() {
         state.publish(roles, |_| false);
     } else {

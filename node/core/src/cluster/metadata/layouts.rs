@@ -57,8 +57,9 @@ impl MetadataState {
         if let Some(target) = active.iter().position(is_above_all) {
             active.swap(0, target);
         }
-        let (_, rest) = active.split_first_mut().unzip();
-        rest.into_iter().for_each(|rest: &mut [Layout]| rest.sort_by_key(Layout::id));
+        if let Some((_, rest)) = active.split_first_mut() {
+            rest.sort_by_key(Layout::id);
+        }
         active
     }
 

@@ -65,7 +65,9 @@ impl MetadataPeers {
 
     /// Drops the known fingerprints of all peers.
     pub(super) fn all_differ(&mut self) {
-        self.by_id.values_mut().for_each(|peer| peer.known = None);
+        for peer in self.by_id.values_mut() {
+            peer.known = None;
+        }
     }
 
     /// Drops expired requests.

@@ -324,7 +324,9 @@ mod tests {
             }
             (9, _) => {
                 let known = state.credentials.records.keys().next().copied();
-                known.into_iter().for_each(|id| state.credentials.revoke(id).unwrap());
+                if let Some(id) = known {
+                    state.credentials.revoke(id).unwrap();
+                }
             }
             _ => {
                 let name = KeyspaceName::new(format!("k{}", rng.next_u64() % 3)).unwrap();

@@ -125,7 +125,9 @@ fn a_flood_of_collections_neither_displaces_a_full_one_nor_delays_a_growing_one(
     let quotas = quotas(&[("app/*", 1 << 30)]);
     quotas.note_totals(NOW, &[(subtree("full"), live(1 << 30))]);
     quotas.admit_unread(NOW, &place("growing"), 1 << 27, true).unwrap();
-    (0..2 * ledger::ENTRIES_MAX).for_each(|user| quotas.admit_unread(NOW, &place(&user.to_string()), 9, true).unwrap());
+    for user in 0..2 * ledger::ENTRIES_MAX {
+        quotas.admit_unread(NOW, &place(&user.to_string()), 9, true).unwrap();
+    }
 
     let due = quotas.ledger().due(NOW, 4);
     assert!(due.len() == 2 && due.contains(&subtree("growing")), "{due:?}");

@@ -10,7 +10,9 @@ use crate::task::confirming::Confirming;
 impl Scene {
     /// Lets the coordinator confirm a full page.
     fn confirm_page(&mut self) {
-        self.keyspaces.values_mut().for_each(|info| info.spec.kind = KeyspaceKind::Consistent);
+        for info in self.keyspaces.values_mut() {
+            info.spec.kind = KeyspaceKind::Consistent;
+        }
         let row = |key: usize| Row {
             collection: "c".into(),
             key: key.to_string().into(),
@@ -30,7 +32,9 @@ impl Scene {
 fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
     let mut scene = Scene::new();
     scene.occupy_processor();
-    (0..100).for_each(|_| scene.confirm_page());
+    for _ in 0..100 {
+        scene.confirm_page();
+    }
     scene.resume();
     assert!(scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100, "{}", scene.coordinator.in_flight());
     assert!(scene.requests.len() < 100, "the reads wait for the processor: {}", scene.requests.len());

@@ -10,7 +10,9 @@ fn flood() -> Scene {
         scene.now.instant = scene.now.instant + Duration::from_micros(1);
         scene.start(get(None));
         let too_large = PeerResponse::TooLarge { key: "k".into(), bytes: 4_000_000, collection: Bytes::new() };
-        [2, 3].into_iter().for_each(|node| scene.respond(node, too_large.clone()));
+        for node in [2, 3] {
+            scene.respond(node, too_large.clone());
+        }
     }
     scene
 }
@@ -23,7 +25,9 @@ fn reads_of_a_large_object_count_with_its_size_and_hold_up_no_small_read() {
 
     scene.tenant = "other";
     scene.start(get(None));
-    [2, 3].into_iter().for_each(|node| scene.respond(node, scene.state(&put(1))));
+    for node in [2, 3] {
+        scene.respond(node, scene.state(&put(1)));
+    }
     assert!(scene.trace.ends_with("response 9 got from 2\n"), "{}", scene.trace);
 }
 
@@ -53,7 +57,9 @@ fn large_responses_wait_for_a_quantum() {
     assert!(scene.response.is_none());
 
     // Each quantum handles one response, and a read needs two.
-    (0..6).for_each(|_| scene.resume());
+    for _ in 0..6 {
+        scene.resume();
+    }
     assert_eq!(scene.trace.matches("response 9 got").count(), 3, "{}", scene.trace);
 }
 

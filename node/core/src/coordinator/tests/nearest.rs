@@ -47,7 +47,9 @@ fn only_a_proposer_that_cannot_reach_a_majority_is_followed_by_the_next_one() {
         [(RequestError::Unavailable { replied: 1, needed: 2 }, 2), (RequestError::DiskFull, 1)]
     {
         let mut scene = Scene::new();
-        scene.keyspaces.values_mut().for_each(|info| info.spec.kind = KeyspaceKind::Consistent);
+        for info in scene.keyspaces.values_mut() {
+            info.spec.kind = KeyspaceKind::Consistent;
+        }
         scene.start(get(None));
         scene.respond(scene.requests[0].1.0, PeerResponse::Refused(Refusal::Request(error)));
         assert_eq!(scene.requests.len(), requests_count, "{}", scene.trace);

@@ -10,7 +10,9 @@ fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
     let mut scene = Scene::new();
     scene.rings = Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap();
     scene.alive = (1..=count).map(NodeId).collect();
-    scene.keyspaces.values_mut().for_each(|info| info.spec = info.spec.with_quorum(quorum));
+    for info in scene.keyspaces.values_mut() {
+        info.spec = info.spec.with_quorum(quorum);
+    }
     scene
 }
 
@@ -65,7 +67,9 @@ fn if_no_ack_reaches_the_coordinator_the_replicas_run_anti_entropy() {
     );
     // No replica was asked, so there is nothing to compare.
     let mut scene = Scene::new();
-    [1, 2, 3].into_iter().for_each(|node| scene.down(node));
+    for node in [1, 2, 3] {
+        scene.down(node);
+    }
     scene.start(write(None));
     scene.wait(1_000);
     assert!(!scene.trace.contains("anti-entropy"), "{}", scene.trace);
@@ -79,7 +83,9 @@ fn a_write_with_a_short_deadline_still_waits_for_its_acks() {
     scene.wait(2);
     assert!(scene.trace.contains("unknown"), "{}", scene.trace);
     scene.respond(1, PeerResponse::Validated);
-    [1, 2, 3].into_iter().for_each(|node| scene.respond(node, applied()));
+    for node in [1, 2, 3] {
+        scene.respond(node, applied());
+    }
     scene.wait(1_000);
     assert!(!scene.trace.contains("hands off") && !scene.trace.contains("anti-entropy"), "{}", scene.trace);
     assert!(scene.coordinator.ops.is_empty() && scene.coordinator.in_flight.is_empty());
@@ -123,14 +129,18 @@ fn a_fallback_that_becomes_a_primary_during_a_write_gets_one_request() {
         let (primaries, fallbacks) = scene.preference();
         scene.start(write(None));
         scene.respond(primaries[0], PeerResponse::Validated);
-        primaries[1..].iter().filter(|_| is_chosen_first).for_each(|node| scene.down(*node));
+        for node in primaries[1..].iter().filter(|_| is_chosen_first) {
+            scene.down(*node);
+        }
 
         let old = scene.rings.target().layout().clone();
         let mut intent = old.intent().clone();
         intent.nodes.remove(&NodeId(primaries[2]));
         scene.rings = Rings::new(&[Layout::new(intent, old.stores().clone()), old], None).unwrap();
         scene.run(|coordinator, around, out| coordinator.view_changed(around, out));
-        primaries[1..].iter().for_each(|node| scene.down(*node));
+        for node in &primaries[1..] {
+            scene.down(*node);
+        }
         assert_eq!(scene.trace.matches(&format!("request {} ", fallbacks[0])).count(), 1, "{}", scene.trace);
     }
 }
@@ -139,7 +149,9 @@ fn a_fallback_that_becomes_a_primary_during_a_write_gets_one_request() {
 fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     let mut scene = scene_of(6, QuorumMode::Strict);
     let (primaries, fallbacks) = scene.preference();
-    primaries.iter().for_each(|node| scene.down(*node));
+    for node in primaries.iter() {
+        scene.down(*node);
+    }
     let quorum = Some(QuorumMode::Sloppy);
     let delta = put(1).encode();
     let sloppy = DataRequest::Write(client::Write {
@@ -158,11 +170,15 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);
 
     scene.start(sloppy.clone());
-    fallbacks[..2].iter().for_each(|node| scene.respond(*node, applied()));
+    for node in &fallbacks[..2] {
+        scene.respond(*node, applied());
+    }
     assert!(scene.trace.contains("written with 2, 2 by fallbacks"), "{}", scene.trace);
 
     scene.start(sloppy.clone());
-    fallbacks.iter().for_each(|node| scene.respond(*node, PeerResponse::Refused(Refusal::Full)));
+    for node in fallbacks.iter() {
+        scene.respond(*node, PeerResponse::Refused(Refusal::Full));
+    }
     assert!(scene.trace.contains("hints_full"), "{}", scene.trace);
 
     let operation = Operation::CounterAdd { by: 1 };
@@ -179,7 +195,9 @@ fn a_write_that_full_primaries_refuse_does_not_become_a_hint() {
     let (primaries, _) = scene.preference();
     scene.down(primaries[2]);
     scene.start(write(None));
-    primaries[..2].iter().for_each(|node| scene.respond(*node, PeerResponse::Refused(Refusal::Full)));
+    for node in &primaries[..2] {
+        scene.respond(*node, PeerResponse::Refused(Refusal::Full));
+    }
     assert!(scene.trace.contains("disk_full") && !scene.trace.contains("store hint for"), "{}", scene.trace);
 }
 

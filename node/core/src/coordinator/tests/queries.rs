@@ -1,5 +1,6 @@
 //! Plans, bounds and access of queries, against replicas that are sorted maps.
 
+mod costs;
 mod rows;
 
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
@@ -97,8 +98,12 @@ impl Cluster {
         loop {
             let mut requests = Vec::new();
             self.scene.run(|coordinator, around, out| {
-                call.take().into_iter().for_each(|call| coordinator.start(around, 9, call, out));
-                responses.drain(..).for_each(|(id, response)| coordinator.on_response(around, id, response, out));
+                if let Some(call) = call.take() {
+                    coordinator.start(around, 9, call, out);
+                }
+                for (id, response) in responses.drain(..) {
+                    coordinator.on_response(around, id, response, out);
+                }
                 coordinator.tick(around, out);
                 requests.extend(std::iter::from_fn(|| coordinator.poll_request()));
             });
@@ -214,18 +219,6 @@ fn keys(pages: &[Page]) -> Vec<usize> {
 }
 
 #[test]
-fn a_page_by_index_costs_the_same_in_a_larger_collection() {
-    let costs = [300, 3_000].map(|count| {
-        let mut cluster = Cluster::with_orders(count);
-        cluster.index("date", false);
-        let page = cluster.page(&find(r#"{"where":{"date":{"ge":100}}}"#)).unwrap();
-        assert_eq!((page.count, page.examined, page.index.as_deref()), (20, 20, Some("date")));
-        (cluster.rounds_count, cluster.moved_bytes / 2_000)
-    });
-    assert_eq!(costs[0], costs[1]);
-}
-
-#[test]
 fn a_selective_index_is_preferred_to_the_index_of_the_order() {
     let mut cluster = Cluster::with_orders(3_000);
     for path in ["customer", "open", "date"] {
@@ -260,8 +253,12 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
 fn all_plans_give_the_same_rows() {
     let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"]].map(|paths| {
         let mut cluster = Cluster::small();
-        (0..40).for_each(|n| cluster.put("c", n, format!(r#"{{"a":[{},{}],"b":{}}}"#, n % 7, n % 5, n % 3)));
-        paths.iter().for_each(|path| cluster.index(path, false));
+        for n in 0..40 {
+            cluster.put("c", n, format!(r#"{{"a":[{},{}],"b":{}}}"#, n % 7, n % 5, n % 3));
+        }
+        for path in paths.iter() {
+            cluster.index(path, false);
+        }
         // These two rows have outdated entries.
         cluster.put("c", 11, r#"{"a":3,"b":1}"#.into());
         cluster.put("c", 17, r#"{"a":6,"b":0}"#.into());
@@ -293,7 +290,9 @@ fn all_plans_give_the_same_rows() {
 fn a_query_scans_if_the_wild_rows_are_too_many_or_too_large() {
     let mut cluster = Cluster::with_orders(30);
     cluster.index("customer", false);
-    (28..30).for_each(|n| cluster.put("c", n, format!("{:?}", "x".repeat(140_000))));
+    for n in 28..30 {
+        cluster.put("c", n, format!("{:?}", "x".repeat(140_000)));
+    }
     for wild in [None, Some(vec!["00028", "00029"])] {
         cluster.wild = wild;
         let page = cluster.page(&find(r#"{"where":{"customer":1},"limit":10}"#)).unwrap();
@@ -307,7 +306,9 @@ fn a_page_tells_nothing_of_a_collection_outside_the_grant() {
     let neighbor = (0..).map(|n| format!("other{n}")).find(|name| partition(name) == partition("c")).unwrap();
     let pages = |grant: &str, secrets_count| {
         let mut cluster = Cluster::with_orders(30);
-        (0..secrets_count).for_each(|n| cluster.put(&neighbor, n, format!(r#"{{"date":{n}}}"#)));
+        for n in 0..secrets_count {
+            cluster.put(&neighbor, n, format!(r#"{{"date":{n}}}"#));
+        }
         cluster.index("date", true);
         cluster.rights = Rights::of(&[grant.parse().unwrap()]);
         cluster.pages(find(r#"{"order":"date","limit":7}"#))
@@ -319,52 +320,6 @@ fn a_page_tells_nothing_of_a_collection_outside_the_grant() {
 }
 
 #[test]
-fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
-    let mut cluster = Cluster::with_budget(256 << 20);
-    cluster.scene.keyspaces.values_mut().for_each(|info| info.spec.layout = KeyspaceLayout::Key);
-    (0..5_000).for_each(|n| cluster.put("", n, format!(r#"{{"n":{n},"text":"{:400}"}}"#, "")));
-    for (json, first, count, bytes_max, rounds_max) in [
-        ("{}", 0, 20, 100_000, 8),
-        (r#"{"limit":1000}"#, 0, 1_000, 4_000_000, 5),
-        (r#"{"where":{"n":4999}}"#, 4_999, 1, 5_000_000, 50),
-    ] {
-        assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), Vec::from_iter(first..first + count));
-        let (bytes, rounds) = (cluster.moved_bytes, cluster.rounds_count);
-        assert!(bytes <= bytes_max && rounds <= rounds_max, "{json}: {bytes} bytes, {rounds} round trips");
-    }
-
-    cluster.silent = Some(2);
-    assert!(cluster.page(&across("{}")).is_ok_and(|page| page.complete && page.count == 20));
-}
-
-#[test]
-fn a_page_of_a_keyspace_fetches_no_large_row_from_each_partition() {
-    let mut cluster = Cluster::small();
-    (0..300).for_each(|n| cluster.put(&format!("{n:03}"), n, format!(r#"{{"a":1,"text":"{:20000}"}}"#, "")));
-    let page = cluster.page(&across(r#"{"where":{"a":1},"limit":1000}"#)).unwrap();
-    assert_eq!(keys(&[page]), [0, 1, 2]);
-    assert!(cluster.moved_bytes < 500_000, "{} bytes", cluster.moved_bytes);
-}
-
-#[test]
-fn a_slow_page_ends_with_its_progress_before_the_deadline() {
-    let mut scene = Scene::new();
-    scene.start(DataRequest::Find(Box::new(find(r#"{"where":{"a":1}}"#))));
-    for node in [1, 2] {
-        scene.respond(
-            node,
-            PeerResponse::Rows { rows: vec![("c".into(), "k".into(), put(1).encode())], finished: false },
-        );
-    }
-    scene.wait(750);
-    assert!(
-        matches!(scene.response, Some(Ok(ClientResponse::Page(Page { cursor: Some(_), examined: 1, .. })))),
-        "{}",
-        scene.trace
-    );
-}
-
-#[test]
 fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
     let state = |ballot, a: u8| {
         let value = Some(Value::json(format!(r#"{{"a":{a}}}"#)));
@@ -372,7 +327,9 @@ fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
     };
     for (json, count) in [(r#"{"where":{"a":1}}"#, 1), (r#"{"where":{"a":2}}"#, 0)] {
         let mut scene = Scene::new();
-        scene.keyspaces.values_mut().for_each(|info| info.spec.kind = KeyspaceKind::Consistent);
+        for info in scene.keyspaces.values_mut() {
+            info.spec.kind = KeyspaceKind::Consistent;
+        }
         scene.start(DataRequest::Find(Box::new(find(json))));
         for (node, held) in [(1, state(1, 1)), (2, state(2, 2))] {
             scene.respond(
@@ -404,7 +361,9 @@ fn a_small_client_finds_a_large_row_while_another_one_holds_the_budget() {
 fn a_page_by_index_names_and_passes_a_row_that_fits_into_no_frame() {
     let mut cluster = Cluster::with_orders(3);
     cluster.index("customer", false);
-    cluster.rows.values_mut().for_each(|rows| rows.retain(|(_, key), _| *key != "00001"));
+    for rows in cluster.rows.values_mut() {
+        rows.retain(|(_, key), _| *key != "00001");
+    }
     let mut query = find(r#"{"where":{"customer":0},"limit":1}"#);
     query.scan.cursor = cluster.page(&query).unwrap().cursor;
     let page = cluster.page(&query).unwrap();
@@ -431,11 +390,15 @@ fn a_query_that_yields_alternates_with_the_start_of_requests() {
     let Cluster { mut scene, rows, .. } = cluster;
     let rows: Vec<_> = rows.into_values().flatten().map(|((name, key), object)| (name, key, object)).collect();
     scene.start(DataRequest::Find(Box::new(find(r#"{"where":{"a":{"ge":2}}}"#))));
-    (1..=2).for_each(|node| scene.respond(node, PeerResponse::Rows { rows: rows.clone(), finished: true }));
+    for node in 1..=2 {
+        scene.respond(node, PeerResponse::Rows { rows: rows.clone(), finished: true });
+    }
 
     scene.occupy_processor();
     scene.wait(1);
-    (0..100).for_each(|_| scene.start(get(Some(1))));
+    for _ in 0..100 {
+        scene.start(get(Some(1)));
+    }
     scene.resume();
     assert!(scene.response.is_none() && scene.coordinator.queued_count() < 100, "{}", scene.trace);
     scene.resume();

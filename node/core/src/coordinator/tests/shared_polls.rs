@@ -60,7 +60,9 @@ impl Scene {
         let mut scene = Self { deadline: Duration::from_secs(20), ..Self::new() };
         let cursor = scene.cursor();
         scene.watches = WatchTraffic::default();
-        (0..count).for_each(|_| scene.watch(cursor.clone()));
+        for _ in 0..count {
+            scene.watch(cursor.clone());
+        }
         assert_eq!(scene.exchange(), []);
         (scene, cursor)
     }
@@ -107,7 +109,9 @@ fn a_changed_key_is_fetched_and_merged_once_for_all_its_watches() {
     let all = scene.store(&[1, 2, 3], &put(1)).exchange();
     let buffers: BTreeSet<_> = all.iter().map(|changes| changes.rows[0].object.as_ptr()).collect();
     assert_eq!((all.len(), buffers.len()), (50, 1));
-    all.into_iter().for_each(|changes| scene.watch(changes.cursor));
+    for changes in all {
+        scene.watch(changes.cursor);
+    }
     assert_eq!((scene.exchange(), scene.watches.requests_count), (Vec::new(), 6));
 }
 
@@ -125,7 +129,9 @@ fn a_state_that_a_late_replica_reports_goes_only_to_watches_without_a_receipt_fo
 fn a_slow_watch_gets_the_newest_state_from_memory() {
     let (mut scene, _) = Scene::watched(1);
     let cursor = scene.store(&[1, 2, 3], &put(1)).exchange().remove(0).cursor;
-    (2..5).for_each(|n| _ = scene.store(&[1, 2, 3], &put(n)).exchange());
+    for n in 2..5 {
+        _ = scene.store(&[1, 2, 3], &put(n)).exchange();
+    }
     scene.watches.requests_count = 0;
     assert_eq!((objects(&scene.continue_at(cursor)), scene.watches.requests_count), (vec![put(4)], 0));
 }

@@ -151,7 +151,9 @@ fn small_removals_count_with_the_context_that_they_have_read() {
 fn scans_wait_for_capacity_and_the_client_that_holds_least_comes_first() {
     // Capacity for two pages.
     let mut scene = Scene::with_budget(256 << 10);
-    (0..4).for_each(|_| scene.request_as("hog", scan()));
+    for _ in 0..4 {
+        scene.request_as("hog", scan());
+    }
     scene.request_as("bob", scan());
     assert_eq!(scene.trace.matches("request 1 scan").count(), 2);
     let first: Vec<RequestId> = scene.requests.iter().take(2).map(|(request_id, _)| *request_id).collect();
@@ -228,7 +230,9 @@ fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on()
     let mut scene = Scene::with_budget(WATCHES_MAX * WATCH_BYTES);
     let cursor = scene.cursor();
     let mut refusal = |tenant, count, watch: &watch::Watch| {
-        (0..count).for_each(|_| scene.request_as(tenant, DataRequest::Watch(watch.clone())));
+        for _ in 0..count {
+            scene.request_as(tenant, DataRequest::Watch(watch.clone()));
+        }
         scene.start_all();
         scene.refusal()
     };
@@ -282,7 +286,9 @@ fn a_batch_whose_response_is_full_starts_no_more_reads_and_all_its_writes() {
 #[test]
 fn a_request_that_is_dequeued_too_late_is_refused_and_stores_nothing() {
     let mut scene = Scene::new();
-    (0..1_000).for_each(|_| scene.start(get(Some(1))));
+    for _ in 0..1_000 {
+        scene.start(get(Some(1)));
+    }
     scene.occupy_processor();
     scene.request_as("bob", write(None));
     scene.trace.clear();

@@ -17,7 +17,9 @@ impl Scene {
     /// Returns a cursor with the mark 10 for every replica.
     pub(super) fn cursor(&mut self) -> Option<Bytes> {
         self.watch(None);
-        (1..=3).for_each(|node| self.respond(node, changed(&[], 10, true)));
+        for node in 1..=3 {
+            self.respond(node, changed(&[], 10, true));
+        }
         let cursor = self.changes().cursor;
         self.trace.clear();
         cursor
@@ -95,7 +97,9 @@ fn a_watch_that_cannot_read_a_changed_key_does_not_say_that_nothing_has_changed(
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
+    for node in 1..=3 {
+        scene.respond(node, changed(&[("k", 11)], 11, false));
+    }
     scene.wait(1_000);
     assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { .. }))), "{:?}", scene.response);
 }
@@ -117,7 +121,9 @@ fn a_watch_is_overloaded_if_too_many_replicas_refuse_to_show_a_key() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
+    for node in 1..=3 {
+        scene.respond(node, changed(&[("k", 11)], 11, false));
+    }
     scene.wait(5);
     scene.respond(1, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
     assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
@@ -171,13 +177,19 @@ fn a_response_has_the_first_of_many_large_objects_and_leaves_the_others_to_the_n
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor.clone());
-    (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
-    (1..=3).for_each(|node| scene.respond(node, shown(&put(1), 11)));
+    for node in 1..=3 {
+        scene.respond(node, changed(&[("k", 11)], 11, false));
+    }
+    for node in 1..=3 {
+        scene.respond(node, shown(&put(1), 11));
+    }
     let only_first = scene.changes();
 
     scene.watch(cursor);
     let keys = [("k", 11), ("l", 12), ("m", 13)];
-    (1..=3).for_each(|node| scene.respond(node, changed(&keys, 13, false)));
+    for node in 1..=3 {
+        scene.respond(node, changed(&keys, 13, false));
+    }
     let requests = std::mem::take(&mut scene.requests);
     for ((key, _), requests) in keys.into_iter().rev().zip(requests.rchunks(3)) {
         scene.requests = requests.to_vec();
@@ -187,7 +199,9 @@ fn a_response_has_the_first_of_many_large_objects_and_leaves_the_others_to_the_n
     scene.respond(1, shown(&put(1), 13));
     assert_eq!(scene.trace.matches("an object of up to ").count(), 1, "{}", scene.trace);
 
-    (2..=3).for_each(|node| scene.respond(node, shown(&put(1), 13)));
+    for node in 2..=3 {
+        scene.respond(node, shown(&put(1), 13));
+    }
     assert_eq!(scene.changes(), only_first);
 }
 
@@ -199,7 +213,9 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
         DataRequest::Watch(watch::Watch { place, cursor, partition: Some(7) })
     };
     scene.start(watch(None));
-    (1..=3).for_each(|node| scene.respond(node, changed(&[], 10, true)));
+    for node in 1..=3 {
+        scene.respond(node, changed(&[], 10, true));
+    }
     let cursor = scene.changes().cursor;
 
     scene.start(watch(cursor));
@@ -211,13 +227,17 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
         collections,
         has_more: true,
     });
-    (1..=3).for_each(|node| scene.respond(node, report.clone()));
+    for node in 1..=3 {
+        scene.respond(node, report.clone());
+    }
     let requests = std::mem::take(&mut scene.requests);
     let shows = &requests[requests.len() - 6..];
     for (collection, requests) in ["z", "a"].into_iter().zip(shows.chunks(3)) {
         scene.requests = requests.to_vec();
         let shown = showing(row_of(Place { collection: collection.into(), ..place() }, put(1).encode(), 12));
-        (1..=3).for_each(|node| scene.respond(node, shown.clone()));
+        for node in 1..=3 {
+            scene.respond(node, shown.clone());
+        }
     }
     let collections: Vec<Bytes> = scene.changes().rows.into_iter().map(|row| row.collection).collect();
     assert_eq!(collections, ["z", "a"]);

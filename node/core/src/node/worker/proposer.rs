@@ -101,7 +101,9 @@ mod tests {
         let value = Value::json("1".repeat(VERSIONED_BYTES_MAX));
         let put = || Change::Put { value: value.clone(), condition: Condition::Always };
         rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
-        (0..300).for_each(|_| _ = decide(&mut rig, core, "long", put()).unwrap());
+        for _ in 0..300 {
+            _ = decide(&mut rig, core, "long", put()).unwrap();
+        }
         assert!((0..300).any(|key| decide(&mut rig, core, &key.to_string(), put()) == Err(RequestError::DiskFull)));
 
         let appended_count = rig.appended_count;

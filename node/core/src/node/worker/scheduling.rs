@@ -68,7 +68,9 @@ impl WorkerState {
     pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Requester>], time: Duration) {
         let Scheduling { queue, quantum, .. } = &mut self.cpu;
         quantum.absorb(&mut self.coordinator.quantum);
-        cells.iter_mut().for_each(|cell| quantum.absorb(&mut cell.quantum));
+        for cell in cells.iter_mut() {
+            quantum.absorb(&mut cell.quantum);
+        }
         queue.took(time, quantum);
     }
 
@@ -113,7 +115,9 @@ impl WorkerRun<'_> {
     fn begin_quanta(&mut self, bytes: usize) {
         self.state.cpu.quantum.begin(bytes);
         self.state.coordinator.quantum.begin(bytes);
-        self.cells.iter_mut().for_each(|cell| cell.quantum.begin(bytes));
+        for cell in self.cells.iter_mut() {
+            cell.quantum.begin(bytes);
+        }
     }
 
     /// Returns the tenant of an input, unless the module that handles it names that.

@@ -91,8 +91,12 @@ mod tests {
     #[test]
     fn a_replica_that_is_always_slow_does_not_set_the_delay_before_a_quick_one() {
         let (mut hedge, [quick, slow]) = (Hedge::default(), [3, 80].map(Duration::from_millis));
-        (0..REFRESH_COUNT).for_each(|_| hedge.record(NodeId(3), quick));
-        (0..SAMPLES_COUNT).for_each(|_| hedge.record(NodeId(2), slow));
+        for _ in 0..REFRESH_COUNT {
+            hedge.record(NodeId(3), quick);
+        }
+        for _ in 0..SAMPLES_COUNT {
+            hedge.record(NodeId(2), slow);
+        }
         assert_eq!([2, 3, 4].map(|next| hedge.delay_before(NodeId(next))), [slow, quick, slow]);
     }
 }

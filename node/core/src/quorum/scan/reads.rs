@@ -85,7 +85,9 @@ impl Reads {
             return Ok(self.open.remove(&number).map(|candidate| (candidate, None)));
         }
         let ClientResponse::Got(got) = result? else { return Err(RequestError::Unsupported) };
-        candidate.shown.iter().try_for_each(|shown| check_not_older(&got.object, shown))?;
+        if let Some(shown) = &candidate.shown {
+            check_not_older(&got.object, shown)?;
+        }
         self.object_bytes_max = self.object_bytes_max.max(got.object.len());
         Ok(self.open.remove(&number).map(|candidate| (candidate, Some(got))))
     }

@@ -267,7 +267,9 @@ impl ListWalk {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.behind.clear();
             let feeds = self.lists.iter_mut().flat_map(|list| list.feeds.values_mut());
-            feeds.filter(|feed| feed.state == FeedState::Behind).for_each(|feed| feed.state = FeedState::Idle);
+            for feed in feeds.filter(|feed| feed.state == FeedState::Behind) {
+                feed.state = FeedState::Idle;
+            }
         }
         if self.hedge_at.take_if(|at| *at <= now).is_some() {
             for at in &self.agenda.blocked {
@@ -283,7 +285,9 @@ impl ListWalk {
         for list in &mut self.lists {
             list.add_layouts(around, selection, &self.plan);
             if is_outdated {
-                list.feeds.values_mut().for_each(|feed| *feed = Feed::default());
+                for feed in list.feeds.values_mut() {
+                    *feed = Feed::default();
+                }
             }
         }
         self.agenda.changed.extend(0..self.lists.len());

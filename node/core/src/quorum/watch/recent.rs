@@ -71,7 +71,9 @@ impl RecentChanges {
         // Nothing is known of a new replica before its first mark.
         for (node, first) in &marks {
             if !self.marks().contains_key(node) {
-                self.rounds.iter_mut().for_each(|round| _ = round.marks.insert(*node, *first));
+                for round in self.rounds.iter_mut() {
+                    round.marks.insert(*node, *first);
+                }
             }
         }
 

@@ -142,7 +142,9 @@ mod tests {
                 prop_assert!(before.iter().all(|node| now.contains(node)));
                 before = now;
             }
-            responses.iter().rev().for_each(|response| take(&mut backward, response));
+            for response in responses.iter().rev() {
+                take(&mut backward, response);
+            }
             prop_assert_eq!(before, void(&backward, &[]));
         }
     }

@@ -205,7 +205,9 @@ impl Write {
         {
             let mut dots = Context::default();
             let ranges = unused.context().ranges().filter(|(actor, _, _)| actor == author);
-            ranges.for_each(|(actor, lo, hi)| dots.insert_range(actor, lo, hi));
+            for (actor, lo, hi) in ranges {
+                dots.insert_range(actor, lo, hi);
+            }
             let place = self.place.clone();
             let delta = Object::of_context(dots).encode();
             cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused });

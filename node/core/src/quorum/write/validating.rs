@@ -15,7 +15,9 @@ impl Write {
     pub(super) fn send_to_next_validator(&mut self, cx: &mut OpContext<'_>) -> Step {
         if let Some(node) = self.validators.next(cx.around) {
             self.send(cx, node);
-            self.validators.until().into_iter().for_each(|at| cx.wake_at(at));
+            if let Some(at) = self.validators.until() {
+                cx.wake_at(at);
+            }
             Step::Pending
         } else if self.validators.back() {
             Step::Pending

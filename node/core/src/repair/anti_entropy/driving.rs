@@ -119,7 +119,9 @@ impl Repair {
 
     /// Voids what has been compared of some partitions. They are walked again from the start.
     pub(in crate::repair) fn interrupt_walks(&mut self, which: impl Fn(Partition) -> bool) {
-        self.exchanges.values_mut().for_each(|exchange| exchange.fail(&which, &WalkFailure::Interrupted));
+        for exchange in self.exchanges.values_mut() {
+            exchange.fail(&which, &WalkFailure::Interrupted);
+        }
     }
 
     fn advance_exchange(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
@@ -131,8 +133,12 @@ impl Repair {
         let (with, steps) = (ExchangeId { peer, number: exchange.number }, exchange.advance(&self.states));
         self.schedule.defer(peer, exchange.take_deferred());
         let walked: Vec<Partition> = exchange.walks().collect();
-        self.exchanges.iter_mut().filter(|(other, _)| **other != peer).for_each(|(_, other)| other.outdate(&walked));
-        steps.into_iter().for_each(|step| self.act(with, step, out));
+        for (_, other) in self.exchanges.iter_mut().filter(|(other, _)| **other != peer) {
+            other.outdate(&walked);
+        }
+        for step in steps {
+            self.act(with, step, out);
+        }
     }
 
     fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
@@ -179,7 +185,9 @@ impl Repair {
                 out.push(RepairEffect::NotPulled { partition, from: peer });
             }
         }
-        released.into_iter().for_each(|(side, cut)| self.release([self.me, peer][side as usize], cut, out));
+        for (side, cut) in released {
+            self.release([self.me, peer][side as usize], cut, out);
+        }
     }
 
     /// Ends a snapshot. The response is not awaited, because an unused snapshot also ends by itself.

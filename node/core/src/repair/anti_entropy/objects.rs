@@ -114,7 +114,11 @@ impl Objects {
             self.cases.insert(number, Case::Joining { left: left - 1 });
         }
         match (case, end.result) {
-            (Case::Ingesting(rows), Ok(_)) => rows.iter().for_each(|(key, row)| traffic.ingested.add(size(key, row))),
+            (Case::Ingesting(rows), Ok(_)) => {
+                for (key, row) in rows.iter() {
+                    traffic.ingested.add(size(key, row));
+                }
+            }
             (Case::Ingesting(rows), Err(_)) => self.apply_each(rows),
             (Case::Joining { .. }, Ok(PeerResponse::Applied(_))) => {}
             (Case::Reading { key, theirs }, Ok(PeerResponse::State { object, .. })) => {

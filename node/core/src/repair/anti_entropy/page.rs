@@ -98,7 +98,9 @@ impl WalkPage {
             }
             let is_here = ours.remove(&position);
             if cx.merging.only_gives && !is_here {
-                object.iter().for_each(|object| cx.traffic.moved.add(size(&key, object)));
+                if let Some(object) = &object {
+                    cx.traffic.moved.add(size(&key, object));
+                }
                 continue;
             }
             let Some(object) = object else {

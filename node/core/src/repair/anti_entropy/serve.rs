@@ -107,7 +107,9 @@ impl<T> RowServer<T> {
         self.last += 1;
         let (id, mut out) = (self.last, Vec::new());
         let mut by_cell: SortedMap<CellId, Vec<Partition>> = SortedMap::new();
-        shown.shown.iter().for_each(|of| by_cell.or_default(&CellPlace::of(*of, self.cells_count)).push(*of));
+        for of in shown.shown.iter() {
+            by_cell.or_default(&CellPlace::of(*of, self.cells_count)).push(*of);
+        }
         let cells = by_cell.keys().copied().collect();
         let ask_cells = |work: &dyn Fn(Vec<Partition>) -> TreeTask| {
             by_cell.into_iter().map(|(cell, partitions)| ServeEffect::Store(cell, work(partitions))).collect()

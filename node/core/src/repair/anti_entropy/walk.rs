@@ -108,7 +108,9 @@ impl Walk {
         if spans.is_empty() {
             return None;
         }
-        spans.iter().for_each(|open| drop(self.open.remove(&(level, open.span.from.clone()))));
+        for open in spans.iter() {
+            self.open.remove(&(level, open.span.from.clone()));
+        }
 
         let id = PageId { partition: self.partition, number };
         let page = WalkPage {
@@ -160,7 +162,9 @@ impl Walk {
         let read = match result {
             Ok(PeerResponse::Repair(RepairResponse::Page(read))) => *read,
             Err(WalkFailure::NoResponse(_)) if page.spans.iter().all(|open| open.timeouts_count < REPEATS_MAX) => {
-                page.spans.iter_mut().for_each(|open| open.timeouts_count += 1);
+                for open in page.spans.iter_mut() {
+                    open.timeouts_count += 1;
+                }
                 self.reopen(page.level, page.spans);
                 return Ok(());
             }
@@ -170,7 +174,9 @@ impl Walk {
             if read.is_damaged {
                 self.omissions.note(Here, WalkFailure::Damaged(There));
             }
-            page.spans.iter_mut().for_each(|open| open.timeouts_count = 0);
+            for open in page.spans.iter_mut() {
+                open.timeouts_count = 0;
+            }
         } else if read.is_damaged {
             self.omissions.note(There, WalkFailure::Damaged(Here));
         }

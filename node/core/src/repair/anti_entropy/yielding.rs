@@ -220,9 +220,13 @@ mod tests {
     /// Lets two steps end after one second with `requests_count` requests. Returns the throttle and the stride.
     fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
         let (mut yielding, now) = (Yielding::new(usize::MAX), Instant::default() + ms(1_000));
-        (0..30).for_each(|_| yielding.paged(now, PEER, Duration::ZERO));
+        for _ in 0..30 {
+            yielding.paged(now, PEER, Duration::ZERO);
+        }
         yielding.count_requests(now, requests_count);
-        steps_ms.into_iter().for_each(|took| yielding.stepped(now, PEER, ms(took)));
+        for took in steps_ms {
+            yielding.stepped(now, PEER, ms(took));
+        }
         (yielding.ready_at().since(now), yielding.stride(now, PEER))
     }
 
@@ -272,7 +276,9 @@ mod tests {
         };
         let times: Vec<Duration> = (0..10).map(|_| page_on(125e3)).collect();
         assert!(times[0] < 5 * PAGE_WITHIN && (PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&times[9]), "{times:?}");
-        (0..100).for_each(|_| _ = page_on(1e9));
+        for _ in 0..100 {
+            _ = page_on(1e9);
+        }
         assert_eq!(yielding.stride(now, PEER), Stride::FULL);
 
         let mut limited = Yielding::new(100_000);

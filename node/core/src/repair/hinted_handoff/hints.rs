@@ -121,7 +121,9 @@ impl Hints {
     /// hints.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(Partition) -> bool) {
         let gone = self.held.take_if(|(_, partition), _| is_gone(*partition));
-        gone.into_iter().for_each(|((target, _), held)| self.uncount(target, held));
+        for ((target, _), held) in gone {
+            self.uncount(target, held);
+        }
     }
 
     /// Returns the nodes that this node keeps hints for.

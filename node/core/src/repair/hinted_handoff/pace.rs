@@ -65,7 +65,9 @@ mod tests {
     /// Adds `count` responses of a peer that takes `each` for every object, one after the other, and `load` for the
     /// requests of clients.
     fn run(pace: &mut Pace, each: Duration, load: Duration, count: usize) {
-        (0..count).for_each(|_| pace.on_response(load + each * u32::try_from(pace.window()).unwrap()));
+        for _ in 0..count {
+            pace.on_response(load + each * u32::try_from(pace.window()).unwrap());
+        }
     }
 
     #[test]

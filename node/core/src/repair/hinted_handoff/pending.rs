@@ -171,8 +171,9 @@ mod tests {
     #[test]
     fn the_partitions_of_a_target_are_served_round_robin() {
         let mut pending_handoffs = PendingHandoffs::default();
-        (0..3)
-            .for_each(|index| pending_handoffs.note_pending_handoff(TARGET, Partition { index, ..PARTITION }, Lsn(0)));
+        for index in 0..3 {
+            pending_handoffs.note_pending_handoff(TARGET, Partition { index, ..PARTITION }, Lsn(0));
+        }
         let order: Vec<_> = (0..5).map(|_| pending_handoffs.begin(TARGET).unwrap().0.index).collect();
         assert_eq!(order, [0, 1, 2, 0, 1]);
     }
@@ -210,7 +211,9 @@ mod tests {
                     Step::Begin(_) => {}
                     Step::End => {
                         let Some((stretch, given)) = reading.take() else { continue };
-                        given.into_iter().for_each(|(key, lsns)| has[key].extend(lsns));
+                        for (key, lsns) in given {
+                            has[key].extend(lsns);
+                        }
                         let progress = pending_handoffs.advance((TARGET, PARTITION), stretch);
                         if progress == FeedProgress::GivenUp {
                             has.clone_from(&writes);

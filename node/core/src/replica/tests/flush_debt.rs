@@ -27,7 +27,9 @@ fn a_principal_cannot_queue_more_flush_debt_than_two_memtables_hold() {
     // Three more come from the reserve.
     assert_eq!(taken_count.count(), 2 * StoreBudget::default().bytes.div_ceil(large.weight()) + 3);
 
-    (1_000..1_003).for_each(|key| bench.touch(OTHER, key, &large));
+    for key in 1_000..1_003 {
+        bench.touch(OTHER, key, &large);
+    }
     assert_eq!((bench.responses(OTHER).len(), bench.refusals_count(OTHER)), (3, 0));
 }
 
@@ -48,7 +50,9 @@ fn the_deltas_of_one_key_cannot_fill_a_memtable() {
 #[test]
 fn an_object_counts_once_however_often_it_is_written() {
     let (mut bench, large) = (Bench::new(), large());
-    (0..1_000).for_each(|_| bench.touch(HOG, 1, &large));
+    for _ in 0..1_000 {
+        bench.touch(HOG, 1, &large);
+    }
     assert!(bench.replica.store.flush_debt() <= large.weight() as u64 && bench.refusals_count(HOG) == 0);
 }
 

@@ -9,7 +9,9 @@ use crate::replica::scheduler::{Arrival, Gate};
 #[test]
 fn a_row_is_read_after_few_rows_of_a_principal_that_wants_many() {
     let mut bench = Bench::new();
-    (1..=1_000).for_each(|key| bench.get(HOG, key));
+    for key in 1..=1_000 {
+        bench.get(HOG, key);
+    }
     bench.get(OTHER, 0);
     let mut loaded = Vec::new();
     while bench.replica.waiting_count() > 0 {
@@ -38,7 +40,9 @@ fn a_thousand_subjects_read_as_many_rows_and_pages_at_a_time_as_two() {
 #[test]
 fn a_principal_with_large_rows_reads_one_at_a_time_while_another_one_reads() {
     let (mut bench, large) = (Bench::new(), large());
-    (1..=100).for_each(|key| bench.get(HOG, key));
+    for key in 1..=100 {
+        bench.get(HOG, key);
+    }
     bench.get(OTHER, 0);
     let mut loaded_count = bench.complete(&large).len();
     while bench.responses(OTHER).is_empty() {
@@ -58,7 +62,9 @@ fn a_principal_has_few_pages_in_flight_and_each_joins_few_large_objects() {
     for key in 0..10 {
         bench.replica.store.apply(&RowKey::new(PARTITION, &place(key)), &large(), large().encode(), &mut Vec::new());
     }
-    (0..36).for_each(|_| bench.scan(HOG));
+    for _ in 0..36 {
+        bench.scan(HOG);
+    }
     assert_eq!(bench.replica.scheduler.len(), 32);
     bench.replica.quantum.begin(0);
     bench.complete(&Object::default());
@@ -91,7 +97,9 @@ fn large_deltas_count_for_a_load_although_the_rows_have_removed_their_content() 
 fn large_deltas_count_for_a_page_although_later_ones_have_removed_their_content() {
     let mut bench = Bench::new();
     let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
-    keys.iter().for_each(|key| _ = bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new()));
+    for key in keys.iter() {
+        _ = bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new());
+    }
     bench.scan(HOG);
     let Some(ReadEffect::Scan(request)) = bench.reads().pop() else { panic!("no page is read") };
 
@@ -111,7 +119,9 @@ fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_quantum() {
     bench.complete(&Object::default());
     bench.replica.quantum.begin(0);
 
-    (1..=1_000).for_each(|key| bench.request(HOG, read(key)));
+    for key in 1..=1_000 {
+        bench.request(HOG, read(key));
+    }
     assert_eq!(bench.replica.parked.len(), 128);
     bench.request(HOG, read(0));
     assert!(matches!(bench.out.last(), Some(ReplicaEffect::Voted { to: HOG, .. })));
@@ -123,9 +133,9 @@ fn a_watch_loads_no_row_without_a_quantum_and_holds_up_no_vote() {
     bench.replica.quantum.begin(0);
 
     bench.request(HOG, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
-    (1..=100).for_each(|key| {
+    for key in 1..=100 {
         bench.request(HOG, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Read { have: Ballot(0) } });
-    });
+    }
     while !bench.complete(&Object::default()).is_empty() {}
     assert_eq!(bench.replica.scheduler.len(), 1);
 
@@ -149,7 +159,9 @@ fn requests_that_have_waited_for_their_row_twice_stay_before_the_later_ones_of_t
 #[test]
 fn a_completion_wakes_few_subjects_of_a_credential_and_their_tickets_wake_the_rest() {
     let mut bench = Bench::new();
-    (1..=1_000).for_each(|subject| bench.get(HOG + (subject << 32), 0));
+    for subject in 1..=1_000 {
+        bench.get(HOG + (subject << 32), 0);
+    }
     let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(0)), row: Some(RowRead::Absent) }];
     bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
     assert_eq!(bench.replica.quantum.waiting.len(), HEADS_MAX);

@@ -51,7 +51,9 @@ fn busy_writers_share_the_window_of_the_wal_and_a_small_write_passes_them() {
     assert!(bench.is_written(3, new, 1) && !bench.is_written(HOG, new, 1));
 
     bench.out.clear();
-    (0..2).for_each(|_| bench.sync());
+    for _ in 0..2 {
+        bench.sync();
+    }
     let [hog, other] = [HOG, OTHER].map(|tenant| bench.responses(tenant).len());
     assert!(hog + other == 10 && hog.abs_diff(other) <= 2, "{hog} and {other}");
 }
@@ -69,7 +71,9 @@ fn no_kind_of_write_fills_the_memtables_for_others_and_all_stop_at_the_ceiling()
         fill(&mut bench, HOG);
         assert!((PRESSURE_FULL..1.2).contains(&bench.replica.store.pressure()));
         assert!(bench.is_written(OTHER, request, 60_000));
-        (3..20).for_each(|tenant| fill(&mut bench, tenant));
+        for tenant in 3..20 {
+            fill(&mut bench, tenant);
+        }
         assert!(!bench.is_written(20, request, 1));
     }
 }
@@ -77,8 +81,12 @@ fn no_kind_of_write_fills_the_memtables_for_others_and_all_stop_at_the_ceiling()
 #[test]
 fn waiting_writes_are_bounded_and_end_before_their_deadline_or_with_their_view() {
     let mut bench = Bench::new();
-    (0..50).for_each(|_| _ = bench.is_written(HOG, accepted, 1_000_000));
-    (0..3).for_each(|_| _ = bench.is_written(OTHER, new, 1_000_000));
+    for _ in 0..50 {
+        _ = bench.is_written(HOG, accepted, 1_000_000);
+    }
+    for _ in 0..3 {
+        _ = bench.is_written(OTHER, new, 1_000_000);
+    }
     assert_eq!((bench.responses(HOG), bench.responses(OTHER).len()), (vec![&OVERLOADED; 11], 2));
 
     bench.out.clear();
@@ -122,7 +130,9 @@ fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     bench.replica.resume(bench.now, tenant, &mut bench.out);
     assert_eq!(bench.replica.parked.len(), 1);
 
-    (0..15).for_each(|key| bench.request(HOG, accepted(place(key), 1_000_000)));
+    for key in 0..15 {
+        bench.request(HOG, accepted(place(key), 1_000_000));
+    }
     let (waiting_count, before) = (bench.replica.writes.len(), bench.replica.store.last_appended());
     bench.complete(&Object::default());
     assert!(waiting_count > 0 && bench.replica.store.last_appended() > before);

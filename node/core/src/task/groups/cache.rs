@@ -61,7 +61,9 @@ impl GroupCache {
     }
 
     pub(super) fn insert(&mut self, id: GroupId, mut row: CachedGroup) {
-        row.group.iter_mut().for_each(|group| group.invitations.clear());
+        if let Some(group) = &mut row.group {
+            group.invitations.clear();
+        }
         self.remove(id);
         while let Some((_, &oldest)) = self.order.first_key_value()
             && (self.bytes + row.bytes() > BYTES_MAX || self.rows[&oldest].began.instant + KEPT_FOR < row.began.instant)

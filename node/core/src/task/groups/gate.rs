@@ -212,7 +212,9 @@ impl GroupGate {
             blocked == Some(tenant)
         });
         self.waiting_count -= decided.len();
-        decided.iter().for_each(|(number, _)| self.set_timer(*number, None));
+        for (number, _) in decided.iter() {
+            self.set_timer(*number, None);
+        }
 
         // Invented ids must not push real groups out.
         if self.cache.get(id).is_some_and(|row| row.group.is_none()) {

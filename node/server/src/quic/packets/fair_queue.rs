@@ -140,8 +140,12 @@ mod tests {
     fn a_flood_from_one_port_or_from_many_leaves_capacity_and_the_first_place_to_another_sender() {
         for ports_count in [1, 10, 5_000] {
             let mut queue = FairQueue::default();
-            (0..10_000).for_each(|number| push(&mut queue, 1 + number % ports_count, &[0; 6_400], 100));
-            (0..20).for_each(|number| push(&mut queue, 0, &[number], 1));
+            for number in 0..10_000 {
+                push(&mut queue, 1 + number % ports_count, &[0; 6_400], 100);
+            }
+            for number in 0..20 {
+                push(&mut queue, 0, &[number], 1);
+            }
             assert!(queue.weight <= WEIGHT_MAX);
 
             let first: Vec<u8> = drain(&mut queue)[..20].iter().flat_map(|batch| batch.bytes.to_vec()).collect();
@@ -154,7 +158,9 @@ mod tests {
     fn a_whole_window_of_one_sender_is_kept() {
         let mut queue = FairQueue::default();
         let count = crate::quic::endpoint::WINDOW_BYTES_MAX as usize / 1_100;
-        (0..count).for_each(|_| push(&mut queue, 1, &[0; 1_200], 1_200));
+        for _ in 0..count {
+            push(&mut queue, 1, &[0; 1_200], 1_200);
+        }
         assert_eq!(drain(&mut queue).len(), count);
     }
 

@@ -80,7 +80,9 @@ impl FairSocket {
     ) -> io::Result<()> {
         for _ in 0..ROUND_READS_COUNT {
             let Poll::Ready(count) = self.socket.poll_recv(cx, buffers, metas)? else { break };
-            metas[..count].iter().zip(&*buffers).for_each(|(meta, buffer)| queue.push(*meta, buffer));
+            for (meta, buffer) in metas[..count].iter().zip(&*buffers) {
+                queue.push(*meta, buffer);
+            }
         }
         Ok(())
     }
@@ -129,7 +131,9 @@ impl AsyncUdpSocket for FairSocket {
                 intake.passed = passed;
                 return Poll::Ready(Ok(count));
             }
-            received().for_each(|(meta, buffer)| intake.queue.push(*meta, buffer));
+            for (meta, buffer) in received() {
+                intake.queue.push(*meta, buffer);
+            }
         }
         if intake.passed == 0 {
             self.fill(&mut intake.queue, cx, buffers, metas)?;
@@ -180,7 +184,9 @@ mod tests {
     #[tokio::test]
     async fn a_task_of_quic_empties_a_long_channel_in_one_poll() {
         let (sender, mut channel) = mpsc::unbounded_channel();
-        (0..1_000).for_each(|number| sender.send(number).unwrap());
+        for number in 0..1_000 {
+            sender.send(number).unwrap();
+        }
         let (report, left_count) = oneshot::channel();
         FairRuntime.spawn(Box::pin(async move {
             poll_fn(|cx| {
@@ -213,7 +219,9 @@ mod tests {
         let (flooder, other) = (bind(), bind());
         let socket = FairSocket { socket: TokioRuntime.wrap_udp_socket(bind()).unwrap(), intake: Mutex::default() };
         let flood = RecvMeta { addr: flooder.local_addr().unwrap(), len: 1_200, stride: 1_200, ..RecvMeta::default() };
-        (0..2_000).for_each(|_| socket.intake.lock().unwrap().queue.push(flood, &[0; 1_200]));
+        for _ in 0..2_000 {
+            socket.intake.lock().unwrap().queue.push(flood, &[0; 1_200]);
+        }
         other.send_to(&[1], socket.local_addr().unwrap()).unwrap();
 
         let (mut buffer, mut metas) = ([0; 1_200], [RecvMeta::default()]);

@@ -72,7 +72,9 @@ impl ConnectionTask {
 
 impl Drop for ConnectionTask {
     fn drop(&mut self) {
-        self.task.iter().for_each(JoinHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 

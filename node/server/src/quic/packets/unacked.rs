@@ -64,7 +64,9 @@ mod tests {
         let mut unacked = Unacked::default();
         (1..100_000).all(|number| {
             unacked.sent(number, number % ack_every != 0);
-            ack(number).into_iter().for_each(|largest| unacked.acknowledged(largest));
+            if let Some(largest) = ack(number) {
+                unacked.acknowledged(largest);
+            }
             unacked.is_within_limit()
         })
     }

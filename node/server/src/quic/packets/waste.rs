@@ -281,9 +281,9 @@ mod tests {
 
     fn frame(stream: u64, offset: u64, len: usize) -> Vec<u8> {
         let mut frame = vec![0x0e];
-        [stream, offset, len as u64]
-            .into_iter()
-            .for_each(|number| VarInt::from_u64(number).unwrap().encode(&mut frame));
+        for number in [stream, offset, len as u64] {
+            VarInt::from_u64(number).unwrap().encode(&mut frame);
+        }
         frame.resize(frame.len() + len, b'x');
         frame
     }
@@ -349,9 +349,13 @@ mod tests {
     fn responses_that_are_never_acknowledged_end_the_connection() {
         let (ack, ping) = ([0x02, 0, 0, 0, 0, 0], [0x01]);
         let mut waste = Waste::default();
-        (1..20_000).for_each(|number| waste.sent(number, &ack));
+        for number in 1..20_000 {
+            waste.sent(number, &ack);
+        }
         assert!(waste.admits(&ping));
-        (20_000..30_000).for_each(|number| waste.sent(number, &[&ack[..], &frame(0, 0, 9)].concat()));
+        for number in 20_000..30_000 {
+            waste.sent(number, &[&ack[..], &frame(0, 0, 9)].concat());
+        }
         assert!(!waste.admits(&ack));
         assert!(waste.admits(&[0x02, 0x80, 0, 0x75, 0x2f, 0, 0, 0]), "acknowledges packet 29,999");
     }

@@ -138,7 +138,9 @@ impl EventLoop<'_> {
         now: Instant,
     ) {
         if let Ok(ClientResponse::Batch(items)) = result {
-            items.iter().for_each(|item| self.count_refusals(of, item, now));
+            for item in items.iter() {
+                self.count_refusals(of, item, now);
+            }
         } else if let Err(error @ (RequestError::Overloaded { .. } | RequestError::QuotaExceeded { .. })) = result {
             let tenant = self.audit.principal(of).map_or(Tenant::OPERATOR, |principal| principal.tenant);
             self.node.read().budget().account(tenant).refuse(error.clone());

@@ -57,7 +57,9 @@ impl EventLoop<'_> {
     /// Responds to the callers that wait for the node to serve, if it does.
     pub(super) fn tell_if_serving(&mut self) {
         if !self.awaiting.is_empty() && self.node.whole(|node, now, _| node.status(now.instant)).serving.is_ok() {
-            self.awaiting.drain(..).for_each(|serves| _ = serves.send(()));
+            for serves in self.awaiting.drain(..) {
+                _ = serves.send(());
+            }
         }
     }
 

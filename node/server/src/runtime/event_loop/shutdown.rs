@@ -77,7 +77,9 @@ impl EventLoop<'_> {
         // The other ends close their connections after the goodbye. Only those that do not are cut off.
         let endpoints = || self.peers.endpoints().chain([&self.endpoint]);
         let _ = timeout(PART_WITHIN, join_all(endpoints().map(Endpoint::wait_idle))).await;
-        endpoints().for_each(|endpoint| endpoint.close(CLOSED, b""));
+        for endpoint in endpoints() {
+            endpoint.close(CLOSED, b"");
+        }
         let _ = timeout(PART_WITHIN, join_all(endpoints().map(Endpoint::wait_idle))).await;
         self.tracer.end().await;
         // Closes the files when all submitted work is done.

@@ -69,7 +69,9 @@ impl Columns {
     pub(super) fn record(&self, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
         // All rows have equally many parts, so the last one is unambiguous as it is.
         let mut parts = self.keys.iter().map(|name| key_part(name, cells)).collect::<Result<Vec<_>, _>>()?;
-        parts.iter_mut().rev().skip(1).for_each(|part| *part = part.replace('\\', r"\\").replace(':', r"\:"));
+        for part in parts.iter_mut().rev().skip(1) {
+            *part = part.replace('\\', r"\\").replace(':', r"\:");
+        }
         let key = Value::from(parts.join(":"));
         let is_map = self.types.iter().any(|(_, kind)| kind.merges());
 

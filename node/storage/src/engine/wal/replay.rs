@@ -233,7 +233,11 @@ impl Replay<'_> {
         }
         if group.last > self.replay_from && group.records_count > 0 {
             match group.records() {
-                Some(records) => records.into_iter().for_each(|record| self.record(record)),
+                Some(records) => {
+                    for record in records {
+                        self.record(record);
+                    }
+                }
                 None => {
                     let after = group.previous.max(self.replay_from);
                     self.report_end(&segment.name, Damaged::Records { after, through: group.last });

@@ -49,7 +49,9 @@ impl SegmentHeader {
         let numbers = [self.store_id, self.epoch, self.bytes, self.first.0, self.previous.0];
         let fields = MAGIC.into_iter().chain(VERSION.to_be_bytes());
         let fields = fields.chain(numbers.into_iter().flat_map(u64::to_be_bytes));
-        block[CHECKSUM_BYTES..].iter_mut().zip(fields).for_each(|(byte, field)| *byte = field);
+        for (byte, field) in block[CHECKSUM_BYTES..].iter_mut().zip(fields) {
+            *byte = field;
+        }
         let sum = checksum(&block[CHECKSUM_BYTES..]);
         block[..CHECKSUM_BYTES].copy_from_slice(&sum);
         block

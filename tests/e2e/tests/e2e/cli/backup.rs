@@ -38,7 +38,9 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
     run("backup init backup");
     let back_up = |commands: &[&str]| {
-        commands.iter().for_each(|command| drop(run(command)));
+        for command in commands.iter() {
+            drop(run(command));
+        }
         let backup: serde_json::Value = serde_json::from_str(&run("backup create backup --jobs 32 --json")).unwrap();
         let of_app = &backup["keyspaces"][0];
         ["records", "deleted", "whole_partitions"].map(|name| of_app[name].as_u64().unwrap())
@@ -283,7 +285,9 @@ async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_sever
         let collection = client.keyspace("app").await.unwrap().collection("c").unwrap();
         let mut batch = client.batch();
         for (key, operations) in &keys {
-            operations.iter().for_each(|operation| batch.operate(&collection.key(*key).unwrap(), operation.clone()));
+            for operation in operations.iter() {
+                batch.operate(&collection.key(*key).unwrap(), operation.clone());
+            }
         }
         for response in batch.send().await.unwrap() {
             assert_eq!(response.err().map(|error| error.code()), refusal);

@@ -56,7 +56,9 @@ async fn sighup_replaces_certificates_without_closing_connections() {
     files.write("cert.pem", "no certificate");
     signal("-HUP", servers.pid(0));
     new.issue(&files, &[&new, &old]);
-    (0..3).for_each(|index| signal("-HUP", servers.pid(index)));
+    for index in 0..3 {
+        signal("-HUP", servers.pid(index));
+    }
     let after = loop {
         match connect(url(&new)).await {
             Ok(client) => break client,

@@ -89,7 +89,9 @@ fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three_under_load_without
     fill(&servers, 100, 10);
     let load = Load::begin(&servers);
     for newcomers in [[1, 2], [3, 4]] {
-        newcomers.into_iter().for_each(|index| servers.start_again(index));
+        for index in newcomers {
+            servers.start_again(index);
+        }
         servers.until_held_by(&(0..=newcomers[1]).collect::<Vec<_>>());
     }
     servers.run(0, &["cluster", "leave", "node4"]).ok();
@@ -166,7 +168,9 @@ fn consistent_keys_return_after_two_lost_disks_only_when_the_loss_is_confirmed()
     servers.until_held_by(&[0, 1, 2]);
     servers.run(0, &["keyspace", "create", "core", "--consistent"]).ok();
     servers.run(0, &["cluster", "accept-data-loss", "--yes"]).fails("layout_refused", 5);
-    [1, 2].into_iter().for_each(|node| servers.kill(node));
+    for node in [1, 2] {
+        servers.kill(node);
+    }
     for node in [1, 2] {
         servers.wipe(node);
         servers.start_again(node);

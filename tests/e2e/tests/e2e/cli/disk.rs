@@ -166,7 +166,9 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let found: Vec<usize> = (0..bytes.len() - 9).filter(|at| &bytes[*at..at + 9] == b"something").collect();
     let first_needed = found.len() - usize::try_from(records).unwrap();
     let spoiled = if records > 0 { vec![found[first_needed]] } else { found };
-    spoiled.into_iter().for_each(|at| bytes[at] ^= 1);
+    for at in spoiled {
+        bytes[at] ^= 1;
+    }
     fs::write(&path, bytes).unwrap();
     let verified = place.run(&["store", "verify", &data]);
     assert_eq!(verified.code, Some(1), "{verified:?}");

@@ -48,19 +48,25 @@ fn repeating_a_write_with_an_unknown_outcome_counts_once() {
     // With two nodes paused, the third stores the write, but no other node confirms it.
     let arguments = ["--via", dev.address(0), "--timeout", "1", "counter", "add", "app/t/n", "5"];
     let unknown = loop {
-        pids[1..].iter().for_each(|pid| signal("-STOP", *pid));
+        for pid in &pids[1..] {
+            signal("-STOP", *pid);
+        }
         let done = dev.run(&arguments);
         if !done.has_given_up() {
             break done;
         }
         // The command was too slow to get its write stored.
-        pids[1..].iter().for_each(|pid| signal("-CONT", *pid));
+        for pid in &pids[1..] {
+            signal("-CONT", *pid);
+        }
         while dev.run(&["--via", dev.address(0), "get", "app/t/n", "--r", "3"]).has_given_up() {}
     };
     unknown.fails("unknown", 6);
     assert!(unknown.err.contains("shoal repeat"), "{unknown:?}");
     dev.run_until_connected(&["--via", dev.address(0), "--timeout", "1", "repeat"]).fails("unknown", 6);
-    pids[1..].iter().for_each(|pid| signal("-CONT", *pid));
+    for pid in &pids[1..] {
+        signal("-CONT", *pid);
+    }
     dev.run(&["repeat"]).ok();
     assert_eq!(dev.run(&["counter", "get", "app/t/n"]).ok(), "15\n");
     dev.run(&["repeat"]).ok();

@@ -51,7 +51,9 @@ impl Servers {
         let port_of = std::array::from_fn(|index| index);
         let (processes, urls) = Default::default();
         let mut servers = Self { place, secret, ports, port_of, processes, urls, cluster_id: None, expect };
-        (0..expect).for_each(|index| servers.start_again(index));
+        for index in 0..expect {
+            servers.start_again(index);
+        }
         servers
     }
 

@@ -69,7 +69,9 @@ impl Line {
         let Frame { kind, request, body } = &self.frame;
         let who = if self.is_client { "client" } else { "node" };
         write!(out, "{who} {kind:?} {} ", request.0).unwrap();
-        body.iter().for_each(|byte| write!(out, "{byte:02x}").unwrap());
+        for byte in body.iter() {
+            write!(out, "{byte:02x}").unwrap();
+        }
         out.push('\n');
     }
 
@@ -174,7 +176,9 @@ async fn the_session_of_this_version_is_recorded() {
     let path = folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt"));
     if std::env::var_os("ACCEPT_WIRE").is_some() {
         let mut text = String::new();
-        script::record().await.iter().for_each(|line| line.write(&mut text));
+        for line in script::record().await.iter() {
+            line.write(&mut text);
+        }
         fs::create_dir_all(folder()).unwrap();
         fs::write(&path, text).unwrap();
     }

@@ -167,7 +167,9 @@ impl Application<'_> {
                 ("final reads equal to the model", is_last),
                 ("purged reads equal to the model", !object.purged_through().is_none()),
             ];
-            circumstances.into_iter().filter(|(_, holds)| *holds).for_each(|(event, _)| world.count(event));
+            for (event, _) in circumstances.into_iter().filter(|(_, holds)| *holds) {
+                world.count(event);
+            }
         }
         if is_last {
             return;

@@ -92,7 +92,9 @@ impl Driver {
     }
 
     pub(super) fn skip_dice(&mut self, count: u64) {
-        (0..count).for_each(|_| _ = self.sim.world.dice.seed());
+        for _ in 0..count {
+            _ = self.sim.world.dice.seed();
+        }
     }
 
     pub(super) fn start_hostile(&mut self, load: Load) {

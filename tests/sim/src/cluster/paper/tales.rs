@@ -93,9 +93,13 @@ pub fn replica_synchronisation() -> String {
         "A and B lose power, and forget that C missed a write. All three nodes start again, and compare\n\
          their data, from the root of the partition's tree down.",
     );
-    ["A", "B"].into_iter().for_each(|name| story.crash(name));
+    for name in ["A", "B"] {
+        story.crash(name);
+    }
     let begin = story.talk_len();
-    ["A", "B", "C"].into_iter().for_each(|name| story.boot(name));
+    for name in ["A", "B", "C"] {
+        story.boot(name);
+    }
     story.rest();
     story.tell_exchange(begin, None);
     story.tell_held();

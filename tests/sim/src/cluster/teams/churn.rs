@@ -79,7 +79,9 @@ pub fn run(seed: u64) -> World {
         if teams.world().dice.percent(40) {
             teams.send_within(ADA, node, write(teams.place(group, &now.0.to_string())), DEADLINE);
         }
-        guests.iter_mut().for_each(|guest| guest.step(&mut teams));
+        for guest in guests.iter_mut() {
+            guest.step(&mut teams);
+        }
         teams.pause_ms(100);
     }
     teams.world().inspect();
@@ -188,7 +190,10 @@ impl Guest {
         let mut newest = sent;
         let is_allowed = match response {
             Ok(ClientResponse::Batch(items)) => {
-                return items.into_iter().for_each(|item| self.check(world, sent, item));
+                for item in items {
+                    self.check(world, sent, item);
+                }
+                return;
             }
             Ok(ClientResponse::Group(response)) => {
                 let GroupResponse::Mine(mine) = *response else { return world.find("groups", "`mine` is no list") };

@@ -104,7 +104,9 @@ impl super::World {
     pub fn suspend(&mut self, node: usize, time: Duration) {
         let host = &mut self.hosts[node];
         host.still_until = self.now + time;
-        host.process.iter_mut().for_each(|process| process.zero -= time.as_micros() as u64);
+        if let Some(process) = &mut host.process {
+            process.zero -= time.as_micros() as u64;
+        }
     }
 
     /// Describes what a node reports about itself, the members and the layouts.

@@ -12,7 +12,7 @@ use shoal_storage::{CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreF
 
 use super::hardware::{Device, disk_time};
 use super::host::{ClientConnections, Process};
-use super::storage::{IoThread, Storage, StorageStep, describe};
+use super::storage::{IoThread, Storage, StorageStep, appended_bytes, describe};
 use super::{Event, World};
 use crate::cluster::disk::{SimDisk, Survival};
 use crate::cluster::faults::{Act, DiskAct};
@@ -72,7 +72,9 @@ impl World {
             self.hosts[duplicate].is_lost = true;
             // The original process may have given way to the other one. Then an operator has to start it again,
             // which happens here.
-            self.profile.loser.into_iter().for_each(|original| self.halt(original));
+            if let Some(original) = self.profile.loser {
+                self.halt(original);
+            }
         }
         for node in 0..self.nodes() {
             self.hosts[node].slow_disk = 1;
@@ -224,7 +226,9 @@ impl World {
         } else if let OpenError::Disk(failure) = error {
             // At a start the error does not name the store, so all stores are in doubt.
             let all = CellPlace::all(self.profile.stores).map(|place| place.cell);
-            all.filter(|one| cell.is_none_or(|cell| cell == *one)).for_each(|cell| self.doubt(node, cell, failure));
+            for cell in all.filter(|one| cell.is_none_or(|cell| cell == *one)) {
+                self.doubt(node, cell, failure);
+            }
         } else {
             self.find("no damage", format!("node {node} cannot open its store: {error}"));
         }
@@ -438,11 +442,6 @@ impl World {
             }
         }
     }
-}
-
-fn appended_bytes(effect: &StoreEffect) -> u64 {
-    let StoreEffect::Wal(WalEffect::Append(record)) = effect else { return 0 };
-    (record.key.as_bytes().len() + record.delta.len()) as u64
 }
 
 /// Size of the WAL's segments, in bytes. Small enough for every history to recycle some.

@@ -111,6 +111,11 @@ fn kind(done: &StoreDone) -> u8 {
     }
 }
 
+pub(super) fn appended_bytes(effect: &StoreEffect) -> u64 {
+    let StoreEffect::Wal(WalEffect::Append(record)) = effect else { return 0 };
+    (record.key.as_bytes().len() + record.delta.len()) as u64
+}
+
 /// Describes a completion for the trace.
 pub(super) fn describe(done: &StoreDone) -> String {
     match done {

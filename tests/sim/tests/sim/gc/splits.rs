@@ -27,7 +27,9 @@ fn weak(keyspace: KeyspaceId, key: u32) -> Operate {
 }
 
 fn write_weakly(stage: &mut Stage, node: usize, keyspace: KeyspaceId, keys: Range<u32>) {
-    keys.for_each(|key| _ = stage.send(node, DataRequest::Operate(weak(keyspace, key))).unwrap());
+    for key in keys {
+        _ = stage.send(node, DataRequest::Operate(weak(keyspace, key))).unwrap();
+    }
 }
 
 /// Two nodes of one zone hold no partition together. Their clients ask for sloppy quorums in a strict keyspace.

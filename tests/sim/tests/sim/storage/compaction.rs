@@ -1,5 +1,7 @@
 //! Rows files are split, compacted and removed, and no crash or disk error meanwhile loses a write.
 
+mod thresholds;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -150,7 +152,9 @@ impl Files {
         self.write(&[0, 3]);
         self.flush();
         self.write(&[1, 3]);
-        (1..PARTITIONS_COUNT).for_each(|index| self.drop_partition(index));
+        for index in 1..PARTITIONS_COUNT {
+            self.drop_partition(index);
+        }
         self.compact(&[0]);
     }
 
@@ -279,7 +283,11 @@ fn a_copy_repeats_the_commit_that_a_crash_has_kept_from_it() {
 fn the_wal_is_kept_until_every_file_has_its_part_of_a_flush() {
     let mut split = Files::split();
     split.write(&[0, 3]);
-    needs(Rule::FlushesEndInLastFile, || crashed_flushes(&split).for_each(|mut files| files.check("after a crash")));
+    needs(Rule::FlushesEndInLastFile, || {
+        for mut files in crashed_flushes(&split) {
+            files.check("after a crash");
+        }
+    });
 }
 
 #[test]
@@ -344,7 +352,9 @@ fn an_empty_file_is_removed_and_its_dropped_rows_stay_dropped() {
         for (dropped, left) in [([0, 1], HALVES[1]), ([2, 3], HALVES[0])] {
             let mut files = Files::split();
             files.write(&dropped);
-            dropped.into_iter().for_each(|index| files.drop_partition(index));
+            for index in dropped {
+                files.drop_partition(index);
+            }
             files.compact(&[]);
             assert_eq!(files.names(), [left]);
             files.crashed(0).check("after the removal");
@@ -359,7 +369,9 @@ fn a_pass_of_tombstone_gc_goes_through_all_files() {
     let mint = Mint { dot: Dot { actor: Actor::session(100, 1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let tombstone = bind(&Operation::Delete, &mint, &Object::default()).unwrap();
     let Rig { store, out, .. } = &mut files.rig;
-    keys.iter().for_each(|key| _ = store.apply(key, &tombstone, tombstone.encode(), out));
+    for key in keys.iter() {
+        _ = store.apply(key, &tombstone, tombstone.encode(), out);
+    }
     store.purge(Day(200), Arc::new(keys.iter().map(RowKey::partition).collect()), out);
     files.compact(&[]);
     assert_eq!((files.rig.store.purged(), files.rig.store.freed().keys), (Day(200), 2));
@@ -402,54 +414,8 @@ fn after_an_io_error_only_the_affected_file_is_copied() {
     // The handle of a replaced file does not see what happens under its former name.
     let disk = files.disk.clone();
     drop(files);
-    HALVES.iter().for_each(|name| disk.put(name, Vec::new()));
+    for name in HALVES.iter() {
+        disk.put(name, Vec::new());
+    }
     assert_eq!(handles.map(|handle| handle.len().unwrap() > 0), [false, true]);
-}
-
-#[test]
-fn a_file_is_compacted_when_a_quarter_has_gone() {
-    let mut files = Files::filled(&whole());
-    let rows = (0..PARTITIONS_COUNT).map(|index| (key(9, index.into()), files.ledger.delta(8_000).encode())).collect();
-    files.rig.store.ingest(rows, &mut files.rig.out);
-    files.rig.settle();
-
-    // Each of these has a sixth of the rows.
-    files.drop_partition(0);
-    assert!((0..5).all(|_| files.sweep() == Compaction::Needless));
-    files.drop_partition(1);
-    assert!((0..5).any(|_| files.sweep() == Compaction::Wanted));
-    files.compact(&[]);
-    assert_eq!((files.names(), files.rig.store.row_stats().reclaimable_bytes), (vec!["rows.redb".into()], 0));
-}
-
-#[test]
-fn a_file_is_compacted_when_it_takes_far_more_space_than_its_entries() {
-    let Files { disk, ledger, .. } = Files::filled(&whole());
-    let database = redb::Builder::new().create_with_backend(disk.open("rows.redb").unwrap()).unwrap();
-    let transaction = database.begin_write().unwrap();
-    let unused = redb::TableDefinition::<u8, &[u8]>::new("unused");
-    transaction.open_table(unused).unwrap().insert(0, &vec![1; 4_000_000][..]).unwrap();
-    transaction.commit().unwrap();
-    drop(database);
-
-    let mut files = Files::open(&disk, &ledger, &whole()).unwrap();
-    files.compact(&[]);
-    assert!(files.rig.store.row_stats().files_bytes < 1 << 20, "{:?}", files.rig.store.row_stats());
-}
-
-#[test]
-fn a_copy_that_runs_out_of_free_space_ends_and_does_not_begin_again() {
-    let mut files = Files::filled(&splitting());
-    let leave = |disk: &SimDisk, bytes: u64| {
-        disk.set_space(Space::Reserve(bytes + disk.files().iter().map(|(_, len)| *len as u64).sum::<u64>()));
-    };
-    assert_eq!([files.sweep(), files.sweep()], [Compaction::Wanted, Compaction::Running]);
-    leave(&files.disk, 4 << 10);
-    files.sweep();
-    assert_eq!((files.names(), files.rig.failure()), (vec!["rows.redb".into()], None));
-
-    files.write(&[0]);
-    files.flush();
-    leave(&files.disk, 140 << 10);
-    assert_eq!(files.sweep(), Compaction::Needless);
 }

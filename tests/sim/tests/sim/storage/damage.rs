@@ -131,7 +131,9 @@ fn store_with_a_damaged_row() -> (SimDisk, History, Object) {
     let bytes = disk.bytes("rows.redb");
     let needles: Vec<usize> = (0..bytes.len() - 6).filter(|at| &bytes[*at..at + 6] == b"needle").collect();
     assert!(!needles.is_empty());
-    needles.into_iter().for_each(|at| disk.flip("rows.redb", at, 3));
+    for at in needles {
+        disk.flip("rows.redb", at, 3);
+    }
     (disk, history, delta)
 }
 
@@ -238,7 +240,9 @@ fn a_damaged_wal_record_is_detected_and_never_returned() {
         let copy = disk.copy();
         let bytes = copy.bytes(WAL_FILE);
         let places = (0..bytes.len() - text.len()).filter(|at| &bytes[*at..at + text.len()] == text.as_bytes());
-        places.for_each(|at| copy.flip(WAL_FILE, at, 0));
+        for at in places {
+            copy.flip(WAL_FILE, at, 0);
+        }
         let rig = Rig::open(&copy).unwrap();
         assert_eq!(rig.recovered.damaged_records, 1, "{text}");
         let entry = rig.recovered.memtable.get(&key(0)).expect("two records are sound");
@@ -274,7 +278,9 @@ fn a_quiet_store_that_gives_its_segments_back_misses_none() {
         }
         rig.store.flush_all(&mut rig.out);
         rig.settle();
-        (0..start % 3 * 20).for_each(|_| _ = rig.engine.wal.idle());
+        for _ in 0..start % 3 * 20 {
+            _ = rig.engine.wal.idle();
+        }
     }
 }
 

@@ -203,7 +203,9 @@ fn a_long_drop_lets_a_flush_pass_and_continues_after_a_crash() {
     let drop = rig.store.drop_rows(Extent { keyspace: None, ..EXTENT }, Lsn(u64::MAX), &mut rig.out).unwrap();
     history.apply(&mut rig, key(0), delta);
     let last = rig.store.flush_all(&mut rig.out);
-    (0..3).for_each(|_| rig.step());
+    for _ in 0..3 {
+        rig.step();
+    }
     assert!(rig.store.flushed_through() == last && !is_dropped(&rig, drop));
 
     let image = disk.crash(Survival::Nothing, 0);

@@ -88,9 +88,9 @@ fn a_read_error_stops_the_store_until_it_is_reopened() {
         copy.read_error_at(point);
         match Rig::open(&copy) {
             Ok(mut rig) => {
-                (0..KEYS_COUNT).for_each(|number| {
+                for number in 0..KEYS_COUNT {
                     rig.read(&key(number));
-                });
+                }
                 failures += usize::from(rig.has_failed());
             }
             Err(OpenError::Disk(StoreFailure::Io { .. })) => failures += 1,

@@ -18,7 +18,9 @@ fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
         let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
 
         commit(&mut rig, &mut history, &committed, 20_000);
-        before_the_commit.into_iter().for_each(|done| rig.take_in(done));
+        for done in before_the_commit {
+            rig.take_in(done);
+        }
         assert_eq!(rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))), is_repeated);
         assert_eq!(rig.read(&key(0)), Some(history.objects(1).remove(&key(0)).unwrap_or_default()));
     }
@@ -31,7 +33,9 @@ fn a_new_lww_keyspace_removes_only_its_own_objects_from_the_cache() {
     rig.settle();
     let place = |keyspace| Place { keyspace, collection: "".into(), key: "k".into() };
     let keys = [SIBLINGS, LWW, NEW].map(|keyspace| RowKey::new(partition(), &place(keyspace)));
-    keys.iter().for_each(|key| assert!(rig.read(key).is_some()));
+    for key in keys.iter() {
+        assert!(rig.read(key).is_some());
+    }
 
     rig.store.set_lww(LwwKeyspaces([(LWW, None), (NEW, None)].into()));
 
@@ -74,7 +78,9 @@ fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
 
     rig.store.unwatch(watch);
     commit(&mut rig, &mut history, &key(1), 20_000);
-    before_the_commit.into_iter().for_each(|done| rig.take_in(done));
+    for done in before_the_commit {
+        rig.take_in(done);
+    }
     assert!(!rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))));
 }
 

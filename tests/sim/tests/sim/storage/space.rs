@@ -30,7 +30,9 @@ fn a_replay_keeps_nothing_of_deltas_that_their_row_covers() {
     let mut rig = Rig::open(&disk).unwrap();
     let apply = |rig: &mut Rig, ranges: &mut dyn Iterator<Item = (u64, u64)>| {
         let mut context = Context::default();
-        ranges.for_each(|(lo, hi)| context.insert_range(Actor(1), lo, hi));
+        for (lo, hi) in ranges {
+            context.insert_range(Actor(1), lo, hi);
+        }
         let delta = Object::of_context(context);
         rig.read(&key(0));
         rig.store.apply(&key(0), &delta, delta.encode(), &mut rig.out);

@@ -25,7 +25,9 @@ fn deleted_rows_are_never_too_many_to_sort() {
     // The first case exceeds the limit on rows, and the second one that on bytes.
     for (budget, count, width) in [(256 << 20, 20_100, 5_usize), (4 << 20, 400, 500)] {
         let mut cluster = Cluster::with_budget(budget);
-        (0..3).for_each(|n| cluster.put("c", n, format!(r#"{{"date":-{n}}}"#)));
+        for n in 0..3 {
+            cluster.put("c", n, format!(r#"{{"date":-{n}}}"#));
+        }
         let tombstone = |n: usize| ((Bytes::from("c"), Bytes::from(format!("x{n:0width$}"))), deleted.clone());
         cluster.rows.values_mut().next().unwrap().extend((0..count).map(tombstone));
         assert_eq!(keys(&cluster.pages(find(r#"{"order":"date"}"#))), [2, 1, 0]);
@@ -35,7 +37,9 @@ fn deleted_rows_are_never_too_many_to_sort() {
 #[test]
 fn each_cursor_leads_back_through_all_earlier_rows() {
     let mut cluster = Cluster::small();
-    (0..12).for_each(|n| cluster.put("c", n, format!(r#"{{"a":[{},{}]}}"#, n % 7, n % 3)));
+    for n in 0..12 {
+        cluster.put("c", n, format!(r#"{{"a":[{},{}]}}"#, n % 7, n % 3));
+    }
     for path in ["other", "a"] {
         cluster.index(path, false);
         for members in [r#""order":null"#, r#""order":"a""#, r#""where":{"a":{"in":[1,2]}}"#] {

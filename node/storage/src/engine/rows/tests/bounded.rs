@@ -79,8 +79,12 @@ impl World {
             let work =
                 Sweep { dropped, expired_by: None, lww, indexes: Arc::default(), may_compact: false, pass, free_space };
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
-            swept.ended.iter().for_each(|key| _ = self.model.remove(key));
-            swept.rewritten.iter().for_each(|key| self.model.get_mut(key).unwrap().purge(Day(horizon)));
+            for key in swept.ended.iter() {
+                self.model.remove(key);
+            }
+            for key in swept.rewritten.iter() {
+                self.model.get_mut(key).unwrap().purge(Day(horizon));
+            }
             counts = (counts.0 + swept.ended.len(), counts.1 + swept.rewritten.len());
             next = swept.passed.unwrap().next;
         }
@@ -186,7 +190,9 @@ fn the_feed_is_limited_by_the_bytes_of_its_partition() {
     {
         let mut world = World::new();
         world.writer.bounds = Bounds { feed_bytes_min: 3_200, ..Bounds::default() };
-        (0..8).for_each(|_| world.write_until(3, 0..20, &put(value_bytes)));
+        for _ in 0..8 {
+            world.write_until(3, 0..20, &put(value_bytes));
+        }
 
         let (limit, kept_count) = (limit(world.verified().rows_bytes), world.pairs(FEED).len() as u64);
         assert_eq!(kept_count, limit / (world.feed_bytes() as u64 / kept_count));
@@ -222,7 +228,9 @@ fn an_entry_that_damage_has_moved_to_another_partition_stays_a_gap_after_its_rem
 fn a_lookup_reads_a_few_pages_of_a_large_index() {
     let (mut rig, file) = (indexes::IndexedStore::new(1), CountingFile::default());
     file.cold(&mut rig.world, |_| ());
-    (0..3_000).for_each(|number| rig.put(&format!("c/{number}"), number));
+    for number in 0..3_000 {
+        rig.put(&format!("c/{number}"), number);
+    }
     rig.flush();
     file.cold(&mut rig.world, |_| ());
     assert_eq!(rig.page(&indexes::lookup(false)).unwrap().entries.len(), 20);

@@ -99,7 +99,9 @@ fn orders_in_random_order_take_three_quarters_of_their_keys_and_json() {
     let mut shop = Shop::new();
     // As in a large file, few rows are older than the dictionary.
     shop.world.writer.training_bytes = 1 << 20;
-    (0..20).for_each(|_| _ = shop.put(SHOP, 1_100, Documents::order));
+    for _ in 0..20 {
+        _ = shop.put(SHOP, 1_100, Documents::order);
+    }
     assert!(shop.space() <= 0.75, "{}", shop.space());
 }
 
@@ -108,7 +110,9 @@ fn large_values_that_do_not_compress_take_little_more_than_their_size() {
     // The second and third size have the longest tail and the shortest piece.
     for bytes in [16_500, 18_200, 18_250, 33_000, 535_000] {
         let (mut shop, value) = (Shop::new(), Documents(1).noise(bytes));
-        (0..4).for_each(|_| _ = shop.put(SHOP, 3_000_000 / bytes, |_| value.clone()));
+        for _ in 0..4 {
+            _ = shop.put(SHOP, 3_000_000 / bytes, |_| value.clone());
+        }
         assert!(shop.space() <= 1.15, "{} for {bytes} bytes", shop.space());
     }
 }
@@ -198,7 +202,9 @@ fn values_that_do_not_shrink_are_stored_plain_and_seldom_tried() {
 fn dictionaries_are_limited_and_a_copy_drops_the_unused_ones() {
     let mut shop = Shop::new();
     shop.put(SHOP, 50, of_kind(1));
-    (1..20).for_each(|kind| _ = shop.put(SHOP, 50, of_kind(kind)));
+    for kind in 1..20 {
+        _ = shop.put(SHOP, 50, of_kind(kind));
+    }
     assert_eq!(shop.dictionaries_count(), 16);
     shop.compact();
     shop.put(SHOP, 5, of_kind(16));
@@ -221,8 +227,12 @@ fn a_damaged_copy_of_a_dictionary_is_restored_and_the_loss_of_both_is_reported()
     }
 
     shop.put(SHOP, 5, of_kind(1));
-    copies.iter().for_each(|(key, _)| _ = shop.world.spoil(DICTIONARIES, key, 4_000));
-    (0..3).for_each(|_| _ = shop.world.sweep(0, None));
+    for (key, _) in copies.iter() {
+        _ = shop.world.spoil(DICTIONARIES, key, 4_000);
+    }
+    for _ in 0..3 {
+        _ = shop.world.sweep(0, None);
+    }
     assert_eq!(shop.world.verified().damaged_rows.len(), 10);
     shop.put(SHOP, 50, of_kind(1));
     shop.restart();

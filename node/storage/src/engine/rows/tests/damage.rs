@@ -244,7 +244,9 @@ fn a_row_that_is_lost_together_with_its_range_is_not_absent() {
     let mut world = World::new();
     world.add_rows([0]);
     world.remove(ROWS, row_key(0).as_bytes());
-    world.pairs(RANGES).iter().for_each(|(key, _)| _ = world.spoil(RANGES, key, 77));
+    for (key, _) in world.pairs(RANGES).iter() {
+        _ = world.spoil(RANGES, key, 77);
+    }
     world.repair_ranges();
     assert!(matches!(world.read(0), Ok(RowRead::Unknown)));
 }

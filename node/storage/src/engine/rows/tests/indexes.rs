@@ -1,5 +1,7 @@
 //! Indexes: their check in random histories, and single cases with a store in front of the file.
 
+mod building;
+
 use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup, WILD_COUNT_MAX};
 use shoal_protocol::object::Totals;
 use shoal_protocol::peer::Refusal;
@@ -61,14 +63,18 @@ impl IndexedStore {
     /// Has ten rows, each with its number as its term.
     fn filled(bits: u8) -> Self {
         let mut rig = Self::new(bits);
-        (0..10).for_each(|number| rig.put(&format!("c/{number}"), number));
+        for number in 0..10 {
+            rig.put(&format!("c/{number}"), number);
+        }
         rig.flush();
         rig
     }
 
     fn settle(&mut self) {
         while !self.out.is_empty() {
-            std::mem::take(&mut self.out).into_iter().for_each(|effect| self.perform(effect));
+            for effect in std::mem::take(&mut self.out) {
+                self.perform(effect);
+            }
         }
         self.store.check_invariants().unwrap();
     }
@@ -259,7 +265,9 @@ fn a_page_waits_for_the_sync_of_a_delete_that_has_emptied_it() {
 #[test]
 fn a_hot_key_has_one_posting_and_reads_no_row() {
     let mut rig = IndexedStore::new(1);
-    (0..50).for_each(|number| rig.put("c/k", number));
+    for number in 0..50 {
+        rig.put("c/k", number);
+    }
     assert!(rig.out.iter().all(|effect| matches!(effect, StoreEffect::Wal(_))));
     assert_eq!(rig.named().unwrap(), "k");
     assert_eq!(rig.store.index_stats(keyspace(false), spec(false).id()).entries, 1);
@@ -268,9 +276,13 @@ fn a_hot_key_has_one_posting_and_reads_no_row() {
 #[test]
 fn a_page_of_stale_entries_causes_a_flush() {
     let mut rig = IndexedStore::new(1);
-    (0..20).for_each(|number| rig.put(&format!("c/{number}"), 1));
+    for number in 0..20 {
+        rig.put(&format!("c/{number}"), 1);
+    }
     rig.flush();
-    (0..20).for_each(|number| rig.put(&format!("c/{number}"), [0; 0]));
+    for number in 0..20 {
+        rig.put(&format!("c/{number}"), [0; 0]);
+    }
     rig.sweep(10);
     assert_ne!(rig.named().unwrap(), "");
     rig.sweep(10);
@@ -282,7 +294,9 @@ fn entries_count_for_memory_flush_debt_disk_and_chunks_only_in_their_own_keyspac
     let [none, elsewhere, indexed] = [0, 4, 1].map(|bits| {
         let mut rig = IndexedStore::new(bits);
         rig.world.writer.bounds = Bounds { weight_max: 50_000, ..Bounds::default() };
-        ["c/k", "c/l"].into_iter().for_each(|name| rig.put(name, Vec::from_iter(0..100)));
+        for name in ["c/k", "c/l"] {
+            rig.put(name, Vec::from_iter(0..100));
+        }
         let Some(StoreEffect::Wal(WalEffect::Append(record))) = rig.out.last() else { panic!("no record") };
         let (memory, disk) = (rig.store.memory().memtables_bytes, record.index_bytes.into());
         rig.flush();
@@ -302,7 +316,9 @@ fn counters_and_long_arrays_are_wild_until_there_are_too_many() {
     assert_eq!(rig.wild_count(), Some(2));
     rig.flush();
     assert_eq!(rig.named().unwrap(), "");
-    (2..WILD_COUNT_MAX).for_each(|number| rig.apply(&format!("c/{number}"), &increment()));
+    for number in 2..WILD_COUNT_MAX {
+        rig.apply(&format!("c/{number}"), &increment());
+    }
     assert_eq!(rig.wild_count(), Some(WILD_COUNT_MAX));
     rig.apply("c/last", &increment());
     assert_eq!(rig.wild_count(), None);
@@ -334,73 +350,6 @@ fn a_transferred_value_has_its_entry_until_a_sweep_takes_its_bytes() {
 }
 
 #[test]
-fn a_build_refuses_lookups_keeps_up_with_flushes_and_goes_on_after_a_restart() {
-    let mut rig = IndexedStore::filled(0);
-    rig.store.set_indexes(&chosen(1));
-    assert_eq!((rig.named(), rig.percent()), (Err(Refusal::NotIndexed), 0));
-    rig.sweep(3);
-    let percent = rig.percent();
-    assert!((1..100).contains(&percent) && rig.named() == Err(Refusal::NotIndexed), "{percent}");
-    rig.put("c/0", 10);
-    rig.put("c/9", -1);
-    rig.flush();
-
-    let mut rig = IndexedStore { world: rig.world, ..IndexedStore::new(1) };
-    rig.sweep(1);
-    assert!(rig.percent() > percent);
-    rig.sweep(10);
-    assert_eq!((rig.named().unwrap().as_str(), rig.percent()), ("9123456780", 100));
-}
-
-#[test]
-fn a_new_index_gets_the_postings_of_a_large_memtable_in_steps() {
-    let mut rig = IndexedStore::new(0);
-    (0..2_000).for_each(|number| rig.put(&format!("c/{number}"), number));
-    rig.store.set_indexes(&chosen(1));
-    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
-    rig.sweep(3);
-    assert_eq!(rig.page(&PeerLookup { entries_max: 2_000, ..lookup(false) }).unwrap().entries.len(), 2_000);
-}
-
-#[test]
-fn postings_of_older_deltas_do_not_exceed_the_memory() {
-    let mut rig = IndexedStore::new(0);
-    rig.store = empty_store(1 << 20, &mut rig.out);
-    rig.store.set_digest_key(DIGEST_KEY, &mut rig.out);
-    (0..50).for_each(|number| rig.put(&format!("c/{number}"), Vec::from_iter(0..256)));
-    rig.settle();
-    rig.store.set_indexes(&chosen(1));
-    (0..20).for_each(|second| rig.store.backfill(Instant(second * 1_000_000), &mut rig.out));
-    assert!(rig.store.memtables_bytes() < 3 << 19);
-    assert!(matches!(rig.out[..], [StoreEffect::Rows(RowsEffect::Flush(_))]));
-}
-
-#[test]
-fn a_build_pauses_while_space_is_scarce() {
-    let mut rig = IndexedStore::filled(0);
-    rig.store.set_indexes(&chosen(1));
-    for (space, percent) in [(DiskSpace::Scarce, 0), (DiskSpace::Enough, 100)] {
-        rig.store.handle(StoreDone::Space(space), &mut rig.out, &mut rig.events);
-        rig.sweep(12);
-        assert_eq!(rig.percent(), percent);
-    }
-}
-
-#[test]
-fn an_index_is_dropped_in_chunks_and_its_rest_is_never_used() {
-    let mut rig = IndexedStore::filled(1);
-    rig.store.set_indexes(&chosen(0));
-    rig.sweep(1);
-    assert_eq!(rig.world.pairs(INDEXES).len(), 11 - BOUNDS.rows_max);
-    rig.put("c/9", -1);
-    rig.flush();
-    rig.store.set_indexes(&chosen(1));
-    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
-    rig.sweep(20);
-    assert_eq!(rig.named().unwrap(), "9012345678");
-}
-
-#[test]
 fn the_scrub_finds_a_lost_entry_and_has_its_index_built_again() {
     let mut rig = IndexedStore::filled(1);
     rig.world.remove(INDEXES, &rig.world.pairs(INDEXES)[4].0);
@@ -422,7 +371,9 @@ fn an_index_names_no_keys_while_its_rows_are_in_quarantine() {
 fn a_flipped_bit_in_an_entry_or_a_header_hides_no_key_from_lookups_flushes_or_copies() {
     let (mut whole, file) = (IndexedStore::new(1), damage::SharedFile::default());
     whole.world.open(&file);
-    (0..6).for_each(|number| whole.put(&format!("c/{number}"), 2 * number));
+    for number in 0..6 {
+        whole.put(&format!("c/{number}"), 2 * number);
+    }
     whole.flush();
     whole.world.writer = World::new().writer;
     let (bytes, id) = (file.bytes(), spec(false).id().0.to_be_bytes());
@@ -434,7 +385,9 @@ fn a_flipped_bit_in_an_entry_or_a_header_hides_no_key_from_lookups_flushes_or_co
         let mut rig = IndexedStore::new(1);
         rig.world.open(&damage::SharedFile::flipped(&bytes, at, bit));
         // The last of these has an lsn that the file has not used.
-        (0..7).for_each(|_| rig.put("c/k", 5));
+        for _ in 0..7 {
+            rig.put("c/k", 5);
+        }
         match case % 3 {
             0 => rig.flush(),
             1 => while rig.world.compact() {},

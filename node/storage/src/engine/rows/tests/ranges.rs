@@ -99,7 +99,9 @@ fn a_client_that_removes_all_bounds_leaves_bounded_ranges_and_equal_roots() {
     assert!(world.level(1, &KeySpan::ALL).iter().all(|range| range.rows_count <= 4));
     assert_eq!(world.level(ROOT_LEVEL, &KeySpan::ALL), world.rewritten().level(ROOT_LEVEL, &KeySpan::ALL));
 
-    others[3..].iter().for_each(|row| world.remove_rows([*row]));
+    for row in &others[3..] {
+        world.remove_rows([*row]);
+    }
     assert_eq!(world.pairs(RANGES).len(), 1, "a small partition has one range, and no higher levels");
 }
 

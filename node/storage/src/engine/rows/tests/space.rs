@@ -25,7 +25,9 @@ fn while_space_is_scarce_changed_rows_do_not_make_the_feed_larger() {
     let growth = |free_space| {
         let mut world = World::new();
         world.writer.bounds.feed_bytes_min = 8_000;
-        (0..100).for_each(|row| _ = world.flush_one(row.to_string(), &Operation::Enable));
+        for row in 0..100 {
+            _ = world.flush_one(row.to_string(), &Operation::Enable);
+        }
         let before = world.feed_bytes();
 
         world.free_space = free_space;

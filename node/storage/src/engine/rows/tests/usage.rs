@@ -34,7 +34,9 @@ fn a_subtree_is_measured_exactly_without_reading_its_rows() {
     }
 
     let mut search = UsageSearch { left: vec![(partition(0), keyspace, sizes[4])], ..UsageSearch::default() };
-    (0..=collections.len()).for_each(|_| world.reader().search_next(&mut search, &mut 0).unwrap());
+    for _ in 0..=collections.len() {
+        world.reader().search_next(&mut search, &mut 0).unwrap();
+    }
     assert_eq!(search.found.iter().map(|found| found.collection.clone()).collect::<Vec<_>>(), ["u:a", "u:a0", "u:b"]);
     assert!(search.left.is_empty());
 }

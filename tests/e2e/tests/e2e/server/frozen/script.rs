@@ -70,7 +70,9 @@ impl Pair {
 pub(super) async fn record() -> Vec<Line> {
     let tape = Tape::default();
     let sockets = [0, 1].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
-    sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
+    for socket in sockets.iter() {
+        socket.set_nonblocking(true).unwrap();
+    }
     let to_a = sockets[0].local_addr().unwrap();
     let pair = Pair::start(Some((sockets, Tape::clone(&tape)))).await;
     let url = format!("shoal://{to_a}/?ca={}", pair.a.facts().ca_pin);
@@ -127,7 +129,9 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     let mut batch = client.batch();
     batch.read(&app.collection("all").unwrap().key("counter").unwrap());
     batch.operate(&all.key("new").unwrap(), Operation::AddSibling { value: Value::json("1") });
-    batch.send().await.unwrap().into_iter().for_each(|response| drop(response.unwrap()));
+    for response in batch.send().await.unwrap() {
+        drop(response.unwrap());
+    }
     let keys: BTreeSet<_> = all.scan().page().await.unwrap().rows.into_iter().map(|row| row.key).collect();
     assert_eq!(keys.len(), 4);
     assert!(all.register("counter").unwrap().update(|_: Vec<u8>| 1).await.is_err());

@@ -240,7 +240,9 @@ fn a_value_that_looks_like_a_group_is_not_replayed() {
         let imagined = SimDisk::default();
         start(&imagined, 0, OPTIONS).append(&imagined, &[record(1, 10)]).unwrap();
         let mut wal = start(&imagined, 1, OPTIONS);
-        [2, 99].into_iter().for_each(|lsn| wal.append(&imagined, &[record(lsn, 10)]).unwrap());
+        for lsn in [2, 99] {
+            wal.append(&imagined, &[record(lsn, 10)]).unwrap();
+        }
         let forged = imagined.bytes("wal-000001")[2 * 4096..3 * 4096].to_vec();
 
         // Its value has that group at the start of the third block.

@@ -131,7 +131,9 @@ fn with_prepared_segments_no_append_creates_a_file() {
 fn a_quiet_wal_shrinks_to_one_segment_and_survives_a_crash_at_any_point() {
     let flushed_wal = |disk: &SimDisk| {
         let (mut wal, _) = open_whole(disk, 0, "new");
-        (1..=30).for_each(|lsn| wal.append(disk, &[record(lsn, 3_000)]).unwrap());
+        for lsn in 1..=30 {
+            wal.append(disk, &[record(lsn, 3_000)]).unwrap();
+        }
         wal.keep_ahead(disk).unwrap();
         wal.release(disk, Lsn(29)).unwrap();
         assert!(!wal.shrink(disk).unwrap(), "one record is not in the rows");
