@@ -190,9 +190,9 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Starts a request of a client. For a batch, see `start_batch`.
-    pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
+    pub fn start(&mut self, cluster: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
         let reply = ReplySlot::outside(from, &call.account);
-        self.admit(around, reply, call, out);
+        self.admit(cluster, reply, call, out);
     }
 
     /// Returns the next request to send to a replica.
@@ -203,24 +203,24 @@ impl<T: Copy> Coordinator<T> {
     /// Takes a replica's response to the request `request_id`.
     pub fn on_response(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         request_id: RequestId,
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
     ) {
         // `Validated` is not the last response to its replica request: `Applied` follows.
         if !matches!(response, PeerResponse::Validated) {
-            self.flow.on_response(around.now.instant, request_id, &mut self.unsent);
+            self.flow.on_response(cluster.now.instant, request_id, &mut self.unsent);
         }
-        if let Some(response) = self.defer(around.now.instant, request_id, response) {
-            self.apply_response(around, request_id, response, out);
+        if let Some(response) = self.defer(cluster.now.instant, request_id, response) {
+            self.apply_response(cluster, request_id, response, out);
         }
-        self.start_waiting(around, out);
+        self.start_waiting(cluster, out);
     }
 
     fn apply_response(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         request_id: RequestId,
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
@@ -228,45 +228,45 @@ impl<T: Copy> Coordinator<T> {
         let is_last = !matches!(response, PeerResponse::Validated);
         let sent = if is_last { self.in_flight.remove(&request_id) } else { self.in_flight.get(&request_id).copied() };
         let Some(sent) = sent else { return self.abandoned.on_response(request_id) };
-        let took = around.now.instant.since(sent.at);
+        let took = cluster.now.instant.since(sent.at);
         self.metrics.on_response(sent.to, &response, took);
-        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && sent.to != around.me {
+        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && sent.to != cluster.me {
             self.hedge.record(sent.to, took);
         }
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
-        let is_outdated = sent.horizon != around.calendar.horizon && response.shows_objects();
+        let is_outdated = sent.horizon != cluster.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
         if let PeerResponse::Refused(reason) = &response {
             tracing::debug!(node = %sent.to, %reason, "a replica refused a request");
         }
-        self.step(around, sent.op, out, |op, cx| op.on_response(cx, sent.to, request_id, response));
+        self.step(cluster, sent.op, out, |op, cx| op.on_response(cx, sent.to, request_id, response));
     }
 
     /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
-    pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
+    pub fn peer_down(&mut self, cluster: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
         let lost: Vec<_> = self.in_flight.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
         for (request_id, op) in lost {
             self.in_flight.remove(&request_id);
             self.metrics.of(node).lost += 1;
-            self.step(around, op, out, |op, cx| op.lost(cx, node));
+            self.step(cluster, op, out, |op, cx| op.lost(cx, node));
         }
     }
 
     /// Adapts all operations to a changed view: replicas of new layouts are asked as well.
-    pub fn view_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+    pub fn view_changed(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         for id in self.ops_of(|_| true) {
-            self.abandon_outdated_poll(around, id);
+            self.abandon_outdated_poll(cluster, id);
             // `step` compares the views itself.
-            self.step(around, id, out, |_, _| Step::Pending);
+            self.step(cluster, id, out, |_, _| Step::Pending);
         }
     }
 
     /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
-    pub fn keyspaces_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+    pub fn keyspaces_changed(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let watches = self.ops.select(|_, entry| entry.op.is_watch());
         for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.step(around, id, out, |op, cx| {
+            self.step(cluster, id, out, |op, cx| {
                 if let Op::Watch(watch) = op { watch.end_if_dropped(cx) } else { Step::Pending }
             });
         }
@@ -311,13 +311,13 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts scans that have waited for memory, wakes operations, and ends those that are at their
     /// deadline.
-    pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        self.abandoned.tick(around.now.instant);
-        self.flow.tick(around.now.instant, &mut self.unsent);
-        self.sweep_queued(around, out);
-        self.start_waiting(around, out);
-        self.fire_timers(around, out);
-        self.wake_tasks(around, out);
+    pub fn tick(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        self.abandoned.tick(cluster.now.instant);
+        self.flow.tick(cluster.now.instant, &mut self.unsent);
+        self.sweep_queued(cluster, out);
+        self.start_waiting(cluster, out);
+        self.fire_timers(cluster, out);
+        self.wake_tasks(cluster, out);
     }
 
     /// Returns the operations of the selected client requests, the oldest first.
@@ -325,7 +325,7 @@ impl<T: Copy> Coordinator<T> {
         self.ops.select(|_, entry| is_selected(entry.caller)).into_iter().map(|(id, _)| *id).collect()
     }
 
-    fn insert(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
+    fn insert(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
         let ReplySlot { origin, caller, reservation } = reply;
         self.next_id += 1;
         let id = OpId(self.next_id);
@@ -348,8 +348,8 @@ impl<T: Copy> Coordinator<T> {
         let entry = RunningOp {
             origin: Some(origin),
             caller,
-            view: around.view,
-            began: around.now.instant,
+            view: cluster.view,
+            began: cluster.now.instant,
             deadline,
             wake: None,
             request_ids: SmallVec::new(),
@@ -364,14 +364,14 @@ impl<T: Copy> Coordinator<T> {
     /// Calls an operation, and carries out what it asks for: replica requests, handoffs, timers and its response.
     fn step(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         id: OpId,
         out: &mut Vec<Effect<T>>,
         take: impl FnOnce(&mut Op, &mut OpContext<'_>) -> Step,
     ) {
         let Some(entry) = self.ops.get_mut(&id) else { return };
         let mut cx = OpContext {
-            around,
+            cluster,
             deadline: entry.deadline_at_replicas(),
             hedge: &self.hedge,
             next_id: &mut self.next_id,
@@ -390,7 +390,7 @@ impl<T: Copy> Coordinator<T> {
         };
 
         // If the view has changed, the operation must know its new quorums before it counts another response.
-        if std::mem::replace(&mut entry.view, around.view) != around.view {
+        if std::mem::replace(&mut entry.view, cluster.view) != cluster.view {
             entry.op.view_changed(&mut cx);
         }
         let step = take(&mut entry.op, &mut cx);
@@ -398,7 +398,7 @@ impl<T: Copy> Coordinator<T> {
         self.metrics.noted.add(&noted);
 
         // Send what the operation has asked for.
-        let (now, tenant) = (around.now.instant, Some(entry.reservation.account().tenant()));
+        let (now, tenant) = (cluster.now.instant, Some(entry.reservation.account().tenant()));
         for (outgoing, is_awaited) in requests.drain(..) {
             let OutgoingRequest { to, request_id, horizon, .. } = outgoing;
             let request = &outgoing.request;
@@ -414,7 +414,7 @@ impl<T: Copy> Coordinator<T> {
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
             let is_relaxed = entry.op.is_relaxed();
             let outgoing = OutgoingRequest { partition, tenant, is_relaxed, ..outgoing.with_caller(entry.caller) };
-            if to == around.me {
+            if to == cluster.me {
                 self.unsent.push_back(outgoing);
             } else if !self.flow.sheds(&outgoing) {
                 self.flow.send(now, outgoing, &mut self.unsent);
@@ -439,9 +439,9 @@ impl<T: Copy> Coordinator<T> {
         }
 
         let reads_rows = matches!(entry.op, Op::Scan(_));
-        self.respond_once(around, id, step, out);
+        self.respond_once(cluster, id, step, out);
         if reads_rows {
-            self.read_rows(around, id, out);
+            self.read_rows(cluster, id, out);
         }
     }
 

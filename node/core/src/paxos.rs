@@ -135,7 +135,7 @@ impl std::iter::Sum for ProposerMetrics {
 
 /// The data that one input can use, and the effects that it causes.
 struct Moment<'a, T> {
-    around: ClusterView<'a>,
+    cluster: ClusterView<'a>,
     out: &'a mut Vec<ProposerEffect<T>>,
 }
 
@@ -156,8 +156,8 @@ impl<T> Proposer<T> {
     }
 
     /// Handles one input, and appends the effects to `out`.
-    pub fn handle(&mut self, around: ClusterView<'_>, input: ProposerInput<T>, out: &mut Vec<ProposerEffect<T>>) {
-        let mut at = Moment { around, out };
+    pub fn handle(&mut self, cluster: ClusterView<'_>, input: ProposerInput<T>, out: &mut Vec<ProposerEffect<T>>) {
+        let mut at = Moment { cluster, out };
         match input {
             ProposerInput::Proposed(request) => self.enqueue(&mut at, request),
             ProposerInput::Response { request_id, response } => self.on_response(&mut at, request_id, response),
@@ -169,7 +169,7 @@ impl<T> Proposer<T> {
             ProposerInput::Tick => self.tick(&mut at),
             ProposerInput::Found(locks) => {
                 for (key, lease) in locks {
-                    self.remembered.timers.found(around, key, lease);
+                    self.remembered.timers.found(cluster, key, lease);
                 }
             }
         }
@@ -200,7 +200,7 @@ impl<T> Proposer<T> {
         }
 
         // The coordinator must get the response before its own deadline.
-        let now = at.around.now.instant;
+        let now = at.cluster.now.instant;
         let left = deadline.since(now);
         let deadline = now + left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
 
@@ -256,7 +256,7 @@ impl<T> Proposer<T> {
     }
 
     fn tick(&mut self, at: &mut Moment<'_, T>) {
-        let now = at.around.now.instant;
+        let now = at.cluster.now.instant;
         while let Some(request_id) = self.votes.overdue(now) {
             self.on_response(at, request_id, PeerResponse::Refused(Refusal::overloaded(Resource::Links)));
         }
@@ -270,7 +270,7 @@ impl<T> Proposer<T> {
             });
         }
 
-        for key in self.remembered.timers.take_due(at.around) {
+        for key in self.remembered.timers.take_due(at.cluster) {
             self.read_lock(now, &key);
         }
     }
@@ -319,12 +319,12 @@ impl<T> Proposer<T> {
 
 impl<T> Waiter<T> {
     /// Returns why the write is made only if it deletes a value or renews a lease.
-    fn lack_of_space(&self, around: ClusterView<'_>, place: &Place) -> Option<RequestError> {
+    fn lack_of_space(&self, cluster: ClusterView<'_>, place: &Place) -> Option<RequestError> {
         if self.may_only_remove {
             return Some(RequestError::DiskFull);
         }
         let brings_content = self.write.as_ref()?.change.brings_content();
-        around.quotas.admit_unread(around.now.instant, place, self.bytes, brings_content).err()
+        cluster.quotas.admit_unread(cluster.now.instant, place, self.bytes, brings_content).err()
     }
 }
 

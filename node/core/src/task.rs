@@ -98,25 +98,25 @@ impl Execution {
     /// Checks a permitted request. `refusal_of_parts` is set if its client may only delete whole keys.
     #[inline]
     pub(crate) fn of(
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         client: &Call<()>,
         request: DataRequest,
         refusal_of_parts: Option<RequestError>,
     ) -> Result<Self, RequestError> {
         // The requests of these two tasks are checked against the client's rights again.
         if let DataRequest::Numbered { operate, number } = request {
-            return Ok(Self::Task(Task::Numbered(Box::new(NumberedTask::new(around, *operate, number)?))));
+            return Ok(Self::Task(Task::Numbered(Box::new(NumberedTask::new(cluster, *operate, number)?))));
         } else if let DataRequest::ProposeOnce(proposal) = request {
             return Ok(Self::Task(Task::Restamping(Box::new(Restamping::new(proposal)))));
         }
 
-        let op = Op::new(around, client.session, &client.rights, request)?;
+        let op = Op::new(cluster, client.session, &client.rights, request)?;
         let Op::Write(mut write) = op else { return Ok(Self::Op(op)) };
         if let Some(refusal) = refusal_of_parts {
-            write.demand_whole_key(around, client.session, refusal);
+            write.demand_whole_key(cluster, client.session, refusal);
         }
-        Ok(match write.read_of_whole_key().or_else(|| write.read_before(around)) {
-            Some(get) => Self::Task(Task::ReadThenWrite(Box::new(ReadThenWrite::new(around, get, write)))),
+        Ok(match write.read_of_whole_key().or_else(|| write.read_before(cluster)) {
+            Some(get) => Self::Task(Task::ReadThenWrite(Box::new(ReadThenWrite::new(cluster, get, write)))),
             None => Self::Op(Op::Write(write)),
         })
     }

@@ -39,11 +39,11 @@ impl AbandonedPages {
 
 impl<T: Copy> Coordinator<T> {
     /// Cancels the requests that a watch has made under an earlier view. It asks again, and they would wait for minutes.
-    pub(crate) fn abandon_outdated_poll(&mut self, around: ClusterView<'_>, id: OpId) {
-        if self.ops.get(&id).is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != around.view)
+    pub(crate) fn abandon_outdated_poll(&mut self, cluster: ClusterView<'_>, id: OpId) {
+        if self.ops.get(&id).is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != cluster.view)
             && let Some(entry) = self.ops.remove(&id)
         {
-            self.abandon_requests(around.now.instant, &entry);
+            self.abandon_requests(cluster.now.instant, &entry);
             self.ops.insert(id, entry);
         }
     }

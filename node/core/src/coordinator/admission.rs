@@ -26,7 +26,7 @@ impl<T: Copy> Coordinator<T> {
     /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.
     pub fn start_batch(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         from: T,
         call: Call<Vec<BatchItem>>,
         out: &mut Vec<Effect<T>>,
@@ -34,15 +34,15 @@ impl<T: Copy> Coordinator<T> {
         let (client, items) = call.split();
         let reply = ReplySlot::outside(from, &client.account);
         match check_batch(&items) {
-            Ok(()) => self.start_task(around, reply, client.with(Task::Batch(Box::new(Batch::new(items)))), out),
-            Err(error) => self.deliver(around, reply, Err(error), out),
+            Ok(()) => self.start_task(cluster, reply, client.with(Task::Batch(Box::new(Batch::new(items)))), out),
+            Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
     }
 
     /// Starts a request about groups. A caller that is no user must be an operator.
     pub(crate) fn start_group(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         from: T,
         call: Call<GroupCall>,
         out: &mut Vec<Effect<T>>,
@@ -50,35 +50,35 @@ impl<T: Copy> Coordinator<T> {
         let (client, request) = call.split();
         let reply = ReplySlot::outside(from, &client.account);
         match GroupTask::new(request, client.rights.user()) {
-            Ok(task) => self.start_task(around, reply, client.with(Task::Group(Box::new(task))), out),
-            Err(error) => self.deliver(around, reply, Err(error), out),
+            Ok(task) => self.start_task(cluster, reply, client.with(Task::Group(Box::new(task))), out),
+            Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
     }
 
     /// Starts a request, or lets it wait for its group or for the processor.
     pub(super) fn admit(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         mut reply: ReplySlot<T>,
         call: Call,
         out: &mut Vec<Effect<T>>,
     ) {
         if call.rights.policy().is_some()
             && self.granted(reply.origin).is_none()
-            && let Some(need) = need_of(around, &call)
+            && let Some(need) = need_of(cluster, &call)
         {
             self.quantum.spend(call.account.tenant(), call.request.written_bytes());
             let (client, request) = call.split();
-            return self.start_task(around, reply, client.with(Task::Gated(Box::new(Gated::new(need, request)))), out);
+            return self.start_task(cluster, reply, client.with(Task::Gated(Box::new(Gated::new(need, request)))), out);
         }
 
         // A scan takes its memory in `start_waiting`.
         if call.request.scan().is_none() && !reply.reservation.grow_to(OP_BYTES) {
-            self.deliver(around, reply, Err(OVERLOADED), out);
+            self.deliver(cluster, reply, Err(OVERLOADED), out);
         } else if self.quantum.has_time() {
-            self.start_one(around, reply, call, out);
+            self.start_one(cluster, reply, call, out);
         } else {
-            self.queue_call(around.now.instant, reply, call);
+            self.queue_call(cluster.now.instant, reply, call);
         }
     }
 
@@ -99,27 +99,27 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or if it is a
     /// read and the response of its batch is full.
-    fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
+    fn start_late(&mut self, cluster: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
         let PendingCall { reply, call, .. } = late;
         self.quantum.spend(call.account.tenant(), 0);
-        let refusal = if call.deadline <= around.now.instant {
+        let refusal = if call.deadline <= cluster.now.instant {
             Some(RequestError::overloaded(Resource::Cpu))
         } else {
             self.refusal_of_batch(reply.origin).filter(|_| matches!(call.request, DataRequest::Get(_)))
         };
         match refusal {
-            Some(error) => self.deliver(around, reply, Err(error), out),
-            None => self.start_one(around, reply, call, out),
+            Some(error) => self.deliver(cluster, reply, Err(error), out),
+            None => self.start_one(cluster, reply, call, out),
         }
     }
 
     /// Checks a request and starts its operation or task.
-    fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
+    fn start_one(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
         let (client, request) = call.split();
         // Checking a request takes time, also if it is refused.
         self.quantum.spend(client.account.tenant(), start_bytes(&request));
         let granted = self.granted(reply.origin);
-        let execution = validate::permit(around, &client.rights, &request, granted).and_then(|refusal_of_parts| {
+        let execution = validate::permit(cluster, &client.rights, &request, granted).and_then(|refusal_of_parts| {
             if let DataRequest::Watch(watch) = &request {
                 client.account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&client.account, WatchDemand::of(watch))?;
@@ -129,27 +129,27 @@ impl<T: Copy> Coordinator<T> {
                 let subject = request.subject();
                 self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
             }
-            Execution::of(around, &client, request, refusal_of_parts)
+            Execution::of(cluster, &client, request, refusal_of_parts)
         });
 
         match execution {
-            Err(error) => self.deliver(around, reply, Err(error), out),
-            Ok(Execution::Task(task)) => self.start_task(around, reply, client.with(task), out),
+            Err(error) => self.deliver(cluster, reply, Err(error), out),
+            Ok(Execution::Task(task)) => self.start_task(cluster, reply, client.with(task), out),
             Ok(Execution::Op(op)) => {
                 let is_scan = matches!(op, Op::Scan(_));
-                let id = self.insert(around, reply, client.deadline, op);
+                let id = self.insert(cluster, reply, client.deadline, op);
                 if is_scan {
-                    self.waiting.push(around.now.instant, &client.account, id);
-                    self.start_waiting(around, out);
+                    self.waiting.push(cluster.now.instant, &client.account, id);
+                    self.start_waiting(cluster, out);
                 } else {
-                    self.step(around, id, out, Op::start);
+                    self.step(cluster, id, out, Op::start);
                 }
             }
         }
     }
 
     /// Starts waiting scans as long as there is memory for their pages.
-    pub(super) fn start_waiting(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn start_waiting(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let bytes = self.budget.merged_response_bytes();
         while let Some(id) = self.waiting.first()
             && let Some(entry) = self.ops.get_mut(&id)
@@ -157,9 +157,9 @@ impl<T: Copy> Coordinator<T> {
         {
             self.waiting.remove(entry.reservation.account(), id);
             self.quantum.spend(entry.reservation.account().tenant(), 0);
-            self.step(around, id, out, Op::start);
+            self.step(cluster, id, out, Op::start);
         }
-        self.waiting.looked(around.now.instant);
+        self.waiting.looked(cluster.now.instant);
     }
 }
 

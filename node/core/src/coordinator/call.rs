@@ -43,10 +43,10 @@ impl<T: Copy> ReplySlot<T> {
 
 impl<T: Copy> Coordinator<T> {
     /// Gives the caller the response that a step has found, and drops the operation if it has ended.
-    pub(super) fn respond_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+    pub(super) fn respond_once(&mut self, cluster: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
         let parent = self.ops.get(&id).and_then(|entry| entry.origin?.task());
         let is_for_page = parent.is_some_and(|scan| self.ops.get(&scan).is_some());
-        let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
+        let (Some(entry), now) = (self.ops.get_mut(&id), cluster.now.instant) else { return };
         let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
         if matches!(step, Step::Respond(Ok(_))) {
             self.metrics.reached(&entry.op, now.since(entry.began));
@@ -68,9 +68,9 @@ impl<T: Copy> Coordinator<T> {
                     let task = Task::Confirming(Box::new(Confirming::new(keyspace, entry.op.is_pinned(), response)));
                     let deadline = if entry.op.is_round() { now + READ_WITHIN } else { deadline };
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
-                    self.start_task(around, reply, node.with(task), out);
+                    self.start_task(cluster, reply, node.with(task), out);
                 }
-                (_, result) => self.deliver(around, reply, result, out),
+                (_, result) => self.deliver(cluster, reply, result, out),
             }
         }
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
@@ -79,7 +79,7 @@ impl<T: Copy> Coordinator<T> {
     /// Sends a response to the client, or passes it to the task that waits for it.
     pub(super) fn deliver(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         reply: ReplySlot<T>,
         result: RequestResult,
         out: &mut Vec<Effect<T>>,
@@ -90,11 +90,11 @@ impl<T: Copy> Coordinator<T> {
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);
-                self.step(around, id, out, |op, cx| {
+                self.step(cluster, id, out, |op, cx| {
                     if let Op::Scan(scan) = op { scan.on_read(cx, index, result) } else { Step::Pending }
                 });
             }
-            Origin::Task { id, index } => self.step_task(around, id, out, |task, cx| {
+            Origin::Task { id, index } => self.step_task(cluster, id, out, |task, cx| {
                 // A task that passes the result on passes its reservation on, too, with any overdraft.
                 if reservation.bytes() >= cx.reservation.bytes() {
                     *cx.reservation = reservation;
@@ -107,7 +107,7 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Begins further reads of the keys of a scan. A client with many requests gets one read at a time.
-    pub(super) fn read_rows(&mut self, around: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
+    pub(super) fn read_rows(&mut self, cluster: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(RunningOp { op: Op::Scan(scan), reservation, caller, deadline, .. }) = self.ops.get_mut(&id)
             && let is_busy = reservation.account().requests_count() >= CONFIRMED_ROWS_MAX
             && let Some((index, get)) = scan.begin_read(is_busy, self.budget.response_bytes_max())
@@ -116,7 +116,7 @@ impl<T: Copy> Coordinator<T> {
             let call = Call::of_node(reservation.account().clone(), *deadline).with(DataRequest::Get(get));
             let origin = Origin::Task { id, index };
             let reply = ReplySlot { origin, caller: *caller, reservation: call.account.reservation() };
-            self.admit(around, reply, call, out);
+            self.admit(cluster, reply, call, out);
         }
     }
 }

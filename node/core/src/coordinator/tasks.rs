@@ -28,7 +28,7 @@ pub(super) struct RunningTask<T> {
 impl<T: Copy> Coordinator<T> {
     pub(super) fn start_task(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         reply: ReplySlot<T>,
         call: Call<Task>,
         out: &mut Vec<Effect<T>>,
@@ -37,13 +37,13 @@ impl<T: Copy> Coordinator<T> {
         let (id, (client, task)) = (OpId(self.next_id), call.split());
         let steps = VecDeque::new();
         self.tasks.insert(id, RunningTask { reply, task, watch: None, client, steps, is_running: false });
-        self.step_task(around, id, out, Task::start);
+        self.step_task(cluster, id, out, Task::start);
     }
 
     /// Calls a task, and performs the steps that it asks for.
     pub(super) fn step_task(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         id: OpId,
         out: &mut Vec<Effect<T>>,
         take: impl FnOnce(&mut Task, &mut TaskContext<'_>),
@@ -53,7 +53,7 @@ impl<T: Copy> Coordinator<T> {
         let Some(RunningTask { reply, task, client, steps, is_running, .. }) = tasks.get_mut(&id) else { return };
         let reservation = &mut reply.reservation;
         let mut cx = TaskContext {
-            around,
+            cluster,
             id,
             client,
             reservation,
@@ -66,11 +66,11 @@ impl<T: Copy> Coordinator<T> {
         };
         take(task, &mut cx);
         if !std::mem::replace(is_running, true) {
-            self.run_task(around, id, out);
+            self.run_task(cluster, id, out);
         }
     }
 
-    fn run_task(&mut self, around: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
+    fn run_task(&mut self, cluster: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(running) = self.tasks.get_mut(&id) {
             let Some(step) = running.steps.pop_front() else {
                 (running.is_running, running.steps) = (false, VecDeque::new());
@@ -80,14 +80,14 @@ impl<T: Copy> Coordinator<T> {
             let reply = move |index| ReplySlot { origin: Origin::Task { id, index }, caller, reservation };
 
             match step {
-                TaskStep::Request(index, call) => self.admit(around, reply(index), *call, out),
-                TaskStep::Fail(index, error) => self.deliver(around, reply(index), Err(error), out),
+                TaskStep::Request(index, call) => self.admit(cluster, reply(index), *call, out),
+                TaskStep::Fail(index, error) => self.deliver(cluster, reply(index), Err(error), out),
                 TaskStep::Run { op, view, deadline } => {
                     // If the view has changed since, `step` adds its quorums.
-                    let op = self.insert(ClusterView { view, ..around }, reply(0), deadline, op);
-                    self.step(around, op, out, Op::start);
+                    let op = self.insert(ClusterView { view, ..cluster }, reply(0), deadline, op);
+                    self.step(cluster, op, out, Op::start);
                 }
-                TaskStep::Decide(gated, verdict) => self.step_task(around, gated, out, |task, cx| {
+                TaskStep::Decide(gated, verdict) => self.step_task(cluster, gated, out, |task, cx| {
                     if let Task::Gated(gated) = task {
                         gated.follow(cx, verdict);
                     }
@@ -96,18 +96,18 @@ impl<T: Copy> Coordinator<T> {
                     if let Some(RunningOp { op: Op::Watch(watch), .. }) = self.ops.get_mut(&watch) {
                         watch.failure = failure.map(Box::new);
                     }
-                    self.wake_fairly(around, watch, bytes, out);
+                    self.wake_fairly(cluster, watch, bytes, out);
                 }
                 TaskStep::Respond(result, validity) => {
-                    let Some(reply) = self.remove_task(around.now.instant, id) else { return };
+                    let Some(reply) = self.remove_task(cluster.now.instant, id) else { return };
                     if let (Some(validity), Origin::Task { id, index }) = (validity, reply.origin)
                         && let Some(RunningTask { task: Task::Batch(batch), .. }) = self.tasks.get_mut(&id)
                     {
                         batch.limit_result(index, validity);
                     }
-                    self.deliver(around, reply, result, out);
+                    self.deliver(cluster, reply, result, out);
                 }
-                TaskStep::End => _ = self.remove_task(around.now.instant, id),
+                TaskStep::End => _ = self.remove_task(cluster.now.instant, id),
             }
         }
     }
@@ -122,34 +122,34 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Handles some of the timers of the gate and of shared polls that are due.
-    pub(super) fn wake_tasks(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn wake_tasks(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         for _ in 0..GATE_TIMERS_PER_TICK {
-            match self.gate.pop_timer(around.now.instant) {
+            match self.gate.pop_timer(cluster.now.instant) {
                 None => break,
-                Some(GateTimer::Request(number)) => self.step_task(around, OpId(number), out, Task::woken),
+                Some(GateTimer::Request(number)) => self.step_task(cluster, OpId(number), out, Task::woken),
                 Some(GateTimer::Read(group)) => {
-                    let payer = self.gate.begin_read(around, group, self.next_id + 1);
+                    let payer = self.gate.begin_read(cluster, group, self.next_id + 1);
                     if let Some(ReadPayer { account, is_member }) = payer {
-                        self.start_own_task(around, account, Task::GroupFetch(GroupFetch { group, is_member }), out);
+                        self.start_own_task(cluster, account, Task::GroupFetch(GroupFetch { group, is_member }), out);
                     }
                 }
             }
         }
 
         for _ in 0..POLLS_PER_TICK {
-            let Some((poll, task)) = self.shared_polls.pop_timer(around.now.instant) else { break };
+            let Some((poll, task)) = self.shared_polls.pop_timer(cluster.now.instant) else { break };
             if let Some(id) = task.filter(|id| self.tasks.get(id).is_some()) {
-                self.step_task(around, id, out, Task::woken);
+                self.step_task(cluster, id, out, Task::woken);
             } else if let Some(account) = self.shared_polls.account_of(poll) {
-                self.start_own_task(around, account, Task::SharedPoll(poll), out);
+                self.start_own_task(cluster, account, Task::SharedPoll(poll), out);
             }
         }
     }
 
     /// Starts a task that serves many clients. It chooses the deadlines of its requests, and has no response.
-    fn start_own_task(&mut self, around: ClusterView<'_>, payer: Account, task: Task, out: &mut Vec<Effect<T>>) {
+    fn start_own_task(&mut self, cluster: ClusterView<'_>, payer: Account, task: Task, out: &mut Vec<Effect<T>>) {
         let reply = ReplySlot::outside(self.no_caller, &payer);
-        self.start_task(around, reply, Call::of_node(payer, around.now.instant).with(task), out);
+        self.start_task(cluster, reply, Call::of_node(payer, cluster.now.instant).with(task), out);
     }
 }
 

@@ -109,7 +109,7 @@ impl Scene {
     }
 
     fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
-        let around = ClusterView {
+        let cluster = ClusterView {
             now: self.now,
             clock_ahead_ms: 0,
             clocks_differ: self.clocks_differ,
@@ -133,7 +133,7 @@ impl Scene {
         };
 
         let mut out = Vec::new();
-        act(&mut self.coordinator, around, &mut out);
+        act(&mut self.coordinator, cluster, &mut out);
 
         while let Some(outgoing) = self.coordinator.poll_request() {
             self.watches.note_request(&outgoing);
@@ -168,31 +168,31 @@ impl Scene {
 
     fn start(&mut self, request: impl Into<DataRequest>) {
         let call = self.call(request.into());
-        self.run(|c, around, out| c.start(around, 9, call, out));
+        self.run(|c, cluster, out| c.start(cluster, 9, call, out));
     }
 
     fn start_batch(&mut self, items: Vec<BatchItem>) {
         let call = self.call(items);
-        self.run(|c, around, out| c.start_batch(around, 9, call, out));
+        self.run(|c, cluster, out| c.start_batch(cluster, 9, call, out));
     }
 
     /// Responds to the newest replica request to `node`.
     fn respond(&mut self, node: u64, response: PeerResponse) {
         let request_id = self.requests.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
         self.trace.push_str(&format!("  {node} says {}\n", said(&response)));
-        self.run(|c, around, out| c.on_response(around, request_id, response, out));
+        self.run(|c, cluster, out| c.on_response(cluster, request_id, response, out));
     }
 
     fn down(&mut self, node: u64) {
         self.alive.remove(&NodeId(node));
         self.trace.push_str(&format!("  {node} is down\n"));
-        self.run(|c, around, out| c.peer_down(around, NodeId(node), out));
+        self.run(|c, cluster, out| c.peer_down(cluster, NodeId(node), out));
     }
 
     fn wait(&mut self, ms: u64) {
         self.now.instant = self.now.instant + Duration::from_millis(ms);
         self.trace.push_str(&format!("  {ms} ms later\n"));
-        self.run(|c, around, out| c.tick(around, out));
+        self.run(|c, cluster, out| c.tick(cluster, out));
     }
 
     fn state(&self, object: &Object) -> PeerResponse {

@@ -10,48 +10,48 @@ use crate::quorum::op::Op;
 
 impl<T: Copy> Coordinator<T> {
     /// Handles the timers that are due, the earliest first.
-    pub(super) fn fire_timers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn fire_timers(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         // A read that has merged large objects takes milliseconds to end. Further timers then wait for the next loop
         // iteration.
         let mut work_bytes = 0;
         while work_bytes < QUANTUM_BYTES
-            && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant)
+            && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= cluster.now.instant)
         {
             self.timers.remove(&(at, id));
             let Some(entry) = self.ops.get_mut(&id) else { continue };
 
             let acks_until = entry.began + ACKS_WITHIN;
-            if entry.deadline <= around.now.instant
-                && acks_until > around.now.instant
+            if entry.deadline <= cluster.now.instant
+                && acks_until > cluster.now.instant
                 && matches!(entry.op, Op::Write(_))
             {
                 // The client gets its response now. The write goes on, because each missing ack is noted for handoff.
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
-                self.step(around, id, out, Op::out_of_time);
+                self.step(cluster, id, out, Op::out_of_time);
                 // It may exceed `LINGERING_MAX`, so its client pays for it.
                 if let Some(RunningOp { reservation, .. }) = self.ops.get_mut(&id) {
                     reservation.set(reservation.bytes() + OP_BYTES);
                 }
-            } else if entry.deadline <= around.now.instant {
+            } else if entry.deadline <= cluster.now.instant {
                 let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
                 self.quantum.spend(entry.reservation.account().tenant(), joined_bytes);
                 work_bytes += joined_bytes;
 
                 // A scan without memory has waited for it until now, and has asked no replica.
                 let waits = matches!(entry.op, Op::Scan(_)) && entry.reservation.bytes() == 0;
-                self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
-                self.remove(around.now.instant, id);
+                self.step(cluster, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
+                self.remove(cluster.now.instant, id);
             } else if let Op::Scan(scan) = &entry.op {
                 let bytes = if scan.is_yielding() { QUANTUM_BYTES } else { scan.unmerged_bytes() };
                 entry.wake = None;
-                self.wake_fairly(around, id, bytes, out);
+                self.wake_fairly(cluster, id, bytes, out);
             } else if entry.op.is_watch() || matches!(entry.op, Op::Read(_)) {
                 entry.wake = None;
-                self.wake_fairly(around, id, 0, out);
+                self.wake_fairly(cluster, id, 0, out);
             } else {
                 entry.wake = None;
-                self.step(around, id, out, Op::woken);
+                self.step(cluster, id, out, Op::woken);
             }
         }
     }

@@ -51,7 +51,7 @@ pub(super) mod tests {
     /// Returns the invariant that `corrupt` breaks while a read waits for two of three replicas.
     pub(in crate::paxos) fn broken(corrupt: fn(&mut Proposer<()>)) -> &'static str {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
-        let around = ClusterView {
+        let cluster = ClusterView {
             now: Now::default(),
             clock_ahead_ms: 0,
             clocks_differ: false,
@@ -83,7 +83,7 @@ pub(super) mod tests {
         };
 
         let mut proposer = Proposer::new(0, StoredResultLimits::default(), [0; 32]);
-        proposer.handle(around, ProposerInput::Proposed(read), &mut Vec::new());
+        proposer.handle(cluster, ProposerInput::Proposed(read), &mut Vec::new());
         assert_eq!(proposer.check_invariants(), Ok(()));
         corrupt(&mut proposer);
         proposer.check_invariants().unwrap_err().invariant

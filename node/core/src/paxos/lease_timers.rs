@@ -36,20 +36,20 @@ struct LeaseTimer {
 
 impl LeaseTimers {
     /// Notes the lease in a row, which can be older than the one that is known.
-    pub(super) fn found(&mut self, around: ClusterView<'_>, key: RowKey, lease: LockLease) {
+    pub(super) fn found(&mut self, cluster: ClusterView<'_>, key: RowKey, lease: LockLease) {
         if self.timers.get(&key).is_none_or(|timer| timer.lease.version < lease.version) {
-            self.decided(around, key, Some(lease));
+            self.decided(cluster, key, Some(lease));
         }
     }
 
     /// Notes the lease that a key has after a round.
-    pub(super) fn decided(&mut self, around: ClusterView<'_>, key: RowKey, lease: Option<LockLease>) {
+    pub(super) fn decided(&mut self, cluster: ClusterView<'_>, key: RowKey, lease: Option<LockLease>) {
         if self.timers.get(&key).map(|timer| timer.lease) == lease {
             return;
         }
         self.remove(&key);
-        if let Some((lease, rank)) = lease.zip(rank(around, &key)) {
-            let ends_at = around.now.instant + ending_age(lease.lease_ms);
+        if let Some((lease, rank)) = lease.zip(rank(cluster, &key)) {
+            let ends_at = cluster.now.instant + ending_age(lease.lease_ms);
             self.insert(key, LeaseTimer { lease, ends_at, due: ends_at + STAGGER * rank });
         }
     }
@@ -63,8 +63,8 @@ impl LeaseTimers {
     }
 
     /// Returns the locks to read now. Each is due again unless a round for it succeeds.
-    pub(super) fn take_due(&mut self, around: ClusterView<'_>) -> Vec<RowKey> {
-        let now = around.now.instant;
+    pub(super) fn take_due(&mut self, cluster: ClusterView<'_>) -> Vec<RowKey> {
+        let now = cluster.now.instant;
         if self.next_deadline().is_none_or(|at| now < at) {
             return Vec::new();
         }
@@ -73,7 +73,7 @@ impl LeaseTimers {
         let due = self.order.iter().take_while(|(due, _)| *due <= now).take(READS_COUNT_MAX);
         let mut keys: Vec<RowKey> = due.map(|(_, key)| key.clone()).collect();
         keys.retain(|key| {
-            let Some((timer, rank)) = self.remove(key).zip(rank(around, key)) else { return false };
+            let Some((timer, rank)) = self.remove(key).zip(rank(cluster, key)) else { return false };
             self.insert(key.clone(), LeaseTimer { due: now + READ_TIMEOUT + STAGGER * rank, ..timer });
             true
         });
@@ -106,12 +106,12 @@ impl LeaseTimers {
 }
 
 /// Returns how many reachable replicas propose for a key before this node; `None` if this node does not hold the key any more.
-fn rank(around: ClusterView<'_>, key: &RowKey) -> Option<u32> {
-    around.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
-    let mut owners = around.rings.owners(key.partition());
+fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
+    cluster.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
+    let mut owners = cluster.rings.owners(key.partition());
     order_proposers(&key.place(), &mut owners);
-    let reachable = owners.iter().filter(|node| around.alive.contains(node));
-    (0..).zip(reachable).find_map(|(rank, node)| (*node == around.me).then_some(rank))
+    let reachable = owners.iter().filter(|node| cluster.alive.contains(node));
+    (0..).zip(reachable).find_map(|(rank, node)| (*node == cluster.me).then_some(rank))
 }
 
 fn timer_bytes(key: &RowKey) -> usize {

@@ -50,23 +50,23 @@ pub(super) enum RoundPhase {
 
 impl Poll {
     /// Prepares a poll of the replicas that can vote now.
-    pub(super) fn new(around: ClusterView<'_>, partition: Partition, phase: RoundPhase, newest: Versioned) -> Self {
-        let mut untried = around.rings.owners(partition);
-        untried.retain(|node| around.alive.contains(node) && has_memory(around, *node));
-        around.sort_by_preference(&mut untried);
+    pub(super) fn new(cluster: ClusterView<'_>, partition: Partition, phase: RoundPhase, newest: Versioned) -> Self {
+        let mut untried = cluster.rings.owners(partition);
+        untried.retain(|node| cluster.alive.contains(node) && has_memory(cluster, *node));
+        cluster.sort_by_preference(&mut untried);
 
         Self {
             phase,
-            view: around.view,
+            view: cluster.view,
             newest,
             untried,
             waiting: SortedMap::new(),
             granted: SortedMap::new(),
             acks: WriteAcks::default(),
-            tally: majorities(around.rings, partition),
+            tally: majorities(cluster.rings, partition),
             is_full: false,
-            began: around.now.instant,
-            wake: around.now.instant,
+            began: cluster.now.instant,
+            wake: cluster.now.instant,
         }
     }
 
@@ -79,9 +79,9 @@ impl Poll {
     }
 
     /// Returns the next replica to ask. A read asks the nearest one alone, then as many as a majority needs.
-    pub(super) fn next_replica(&mut self, around: ClusterView<'_>, is_hedge: bool) -> Option<NodeId> {
-        let is_first_own = self.granted.is_empty() && self.waiting.contains_key(&around.me);
-        let is_coming = |node: &NodeId| self.waiting.contains_key(node) || self.vouches(around, *node);
+    pub(super) fn next_replica(&mut self, cluster: ClusterView<'_>, is_hedge: bool) -> Option<NodeId> {
+        let is_first_own = self.granted.is_empty() && self.waiting.contains_key(&cluster.me);
+        let is_coming = |node: &NodeId| self.waiting.contains_key(node) || self.vouches(cluster, *node);
         let is_needed = |node: &NodeId| match self.phase {
             _ if is_hedge => true,
             RoundPhase::Prepare(_) | RoundPhase::Accept => true,
@@ -107,25 +107,25 @@ impl Poll {
     }
 
     /// Returns whether the phase has reached its aim.
-    pub(super) fn is_won(&self, around: ClusterView<'_>) -> bool {
+    pub(super) fn is_won(&self, cluster: ClusterView<'_>) -> bool {
         let (count, needed) = match self.phase {
             RoundPhase::Peek => return !self.granted.is_empty(),
-            RoundPhase::Read => self.tally.reach(|node| self.vouches(around, *node)),
-            RoundPhase::Prepare(_) | RoundPhase::Accept => self.reach(around),
+            RoundPhase::Read => self.tally.reach(|node| self.vouches(cluster, *node)),
+            RoundPhase::Prepare(_) | RoundPhase::Accept => self.reach(cluster),
         };
         count >= needed
     }
 
     /// Returns whether too few replicas are left for a majority.
-    pub(super) fn is_lost(&self, around: ClusterView<'_>) -> bool {
+    pub(super) fn is_lost(&self, cluster: ClusterView<'_>) -> bool {
         let is_open = |node: &NodeId| self.waiting.contains_key(node) || self.untried.contains(node);
-        let (possible, needed) = self.tally.reach(|node| is_open(node) || self.counts(around, *node));
+        let (possible, needed) = self.tally.reach(|node| is_open(node) || self.counts(cluster, *node));
         possible < needed || self.waiting.is_empty() && self.untried.is_empty()
     }
 
     /// Returns how many replicas have granted what was asked, and how many must.
-    pub(super) fn reach(&self, around: ClusterView<'_>) -> (u8, u8) {
-        self.tally.reach(|node| self.counts(around, *node))
+    pub(super) fn reach(&self, cluster: ClusterView<'_>) -> (u8, u8) {
+        self.tally.reach(|node| self.counts(cluster, *node))
     }
 
     /// Returns how many replicas could be asked, and how many must grant.
@@ -134,25 +134,25 @@ impl Poll {
     }
 
     /// Returns the position of the vote in the change feed of a replica, if that vote counts.
-    pub(super) fn lsn_at(&self, around: ClusterView<'_>, node: NodeId) -> Option<Lsn> {
-        self.acks.lsn(node).filter(|_| self.counts(around, node))
+    pub(super) fn lsn_at(&self, cluster: ClusterView<'_>, node: NodeId) -> Option<Lsn> {
+        self.acks.lsn(node).filter(|_| self.counts(cluster, node))
     }
 
     pub(super) fn lasted(&self, now: Instant) -> Duration {
         now.since(self.began)
     }
 
-    fn counts(&self, around: ClusterView<'_>, node: NodeId) -> bool {
-        let is_kept = self.acks.counts(node, around.replaced) || Rule::ReplacedStoresDoNotVote.is_broken();
+    fn counts(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
+        let is_kept = self.acks.counts(node, cluster.replaced) || Rule::ReplacedStoresDoNotVote.is_broken();
         self.granted.contains_key(&node) && is_kept
     }
 
     /// Returns whether a replica has the newest state, and will show it to every later epoch.
-    fn vouches(&self, around: ClusterView<'_>, node: NodeId) -> bool {
+    fn vouches(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
         let is_vote = |standing: &Standing| {
             standing.accepted == self.newest.ballot && (standing.is_vote() || Rule::CopiesAreNoVotes.is_broken())
         };
-        self.counts(around, node) && (self.granted.get(&node).is_some_and(is_vote) || Rule::ReadsNeedVotes.is_broken())
+        self.counts(cluster, node) && (self.granted.get(&node).is_some_and(is_vote) || Rule::ReadsNeedVotes.is_broken())
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
@@ -166,8 +166,8 @@ impl Poll {
     }
 }
 
-fn has_memory(around: ClusterView<'_>, node: NodeId) -> bool {
-    !around.replaced.contains_key(&node) || Rule::VotesNeedMemory.is_broken()
+fn has_memory(cluster: ClusterView<'_>, node: NodeId) -> bool {
+    !cluster.replaced.contains_key(&node) || Rule::VotesNeedMemory.is_broken()
 }
 
 #[cfg(test)]

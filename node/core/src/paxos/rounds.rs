@@ -69,7 +69,7 @@ impl<T> Proposer<T> {
         } else if !queue.has_writes() {
             self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
         } else if let Some((view, state)) = self.remembered.epochs.remove(&queue.place) {
-            if view == at.around.view && has_ballots_left(state.ballot) {
+            if view == at.cluster.view && has_ballots_left(state.ballot) {
                 self.propose(at, queue, state.ballot, state);
             } else {
                 self.prepare(at, queue, state);
@@ -89,7 +89,7 @@ impl<T> Proposer<T> {
     ) {
         let Some(poll) = &mut queue.poll else { return };
         poll.waiting.remove(&from);
-        if poll.view != at.around.view {
+        if poll.view != at.cluster.view {
             return self.retry(at, queue, VIEW_RETRY);
         }
 
@@ -113,7 +113,7 @@ impl<T> Proposer<T> {
 
     /// Ends a backoff, asks further replicas, or gives up a poll that takes too long.
     pub(super) fn wake(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let now = at.around.now.instant;
+        let now = at.cluster.now.instant;
         queue.paused_until.take_if(|until| *until <= now);
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
@@ -125,7 +125,7 @@ impl<T> Proposer<T> {
     }
 
     fn begin_poll(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, phase: RoundPhase, newest: Versioned) {
-        let mut poll = Poll::new(at.around, queue.partition, phase, newest);
+        let mut poll = Poll::new(at.cluster, queue.partition, phase, newest);
         let (replied, needed) = poll.reach_at_best();
         if replied < needed {
             return self.fail(at, queue, &RequestError::Unavailable { replied, needed });
@@ -136,7 +136,7 @@ impl<T> Proposer<T> {
             + if sends_to_all {
                 poll_patience(queue.failures_count)
             } else {
-                HEDGE_AFTER + at.around.farthest().round_trip()
+                HEDGE_AFTER + at.cluster.farthest().round_trip()
             };
         queue.poll = Some(poll);
         self.advance(at, queue);
@@ -144,14 +144,14 @@ impl<T> Proposer<T> {
 
     /// Goes on to the next phase if the poll is decided. Otherwise it asks the replicas that are needed.
     fn advance(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let around = at.around;
-        if let Some(poll) = queue.poll.take_if(|poll| poll.is_won(around)) {
+        let cluster = at.cluster;
+        if let Some(poll) = queue.poll.take_if(|poll| poll.is_won(cluster)) {
             return self.won(at, queue, poll);
         }
 
         self.send_request(at, queue, false);
-        let Some(poll) = queue.poll.as_ref().filter(|poll| poll.is_lost(around)) else { return };
-        let (replied, needed) = poll.reach(around);
+        let Some(poll) = queue.poll.as_ref().filter(|poll| poll.is_lost(cluster)) else { return };
+        let (replied, needed) = poll.reach(cluster);
         if poll.phase == RoundPhase::Read && replied >= needed {
             let newest = poll.newest.clone();
             self.prepare(at, queue, newest);
@@ -163,7 +163,7 @@ impl<T> Proposer<T> {
     }
 
     fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
-        let (now, tenant) = (at.around.now.instant, queue.payer());
+        let (now, tenant) = (at.cluster.now.instant, queue.payer());
         match poll.phase {
             RoundPhase::Peek => self.peeked(at, queue, poll.newest),
             RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
@@ -186,9 +186,9 @@ impl<T> Proposer<T> {
     fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         if newest.ballot == Ballot(0) {
             for waiter in std::mem::take(&mut queue.batch) {
-                let mut refusal = waiter.lack_of_space(at.around, &queue.place);
+                let mut refusal = waiter.lack_of_space(at.cluster, &queue.place);
                 if refusal.is_none() && waiter.write.is_some() {
-                    refusal = at.around.quotas.throttle_new_row(at.around.now.instant, &queue.place, 0).err();
+                    refusal = at.cluster.quotas.throttle_new_row(at.cluster.now.instant, &queue.place, 0).err();
                 }
                 match refusal {
                     Some(error) => self.give_up(at, waiter, error),
@@ -209,7 +209,7 @@ impl<T> Proposer<T> {
         self.metrics.prepares += 1;
         self.remembered.epochs.remove(&queue.place);
         queue.promised = match queue.promised.max(newest.ballot.epoch()) {
-            Epoch(0) => Epoch::first(at.around.now.wall),
+            Epoch(0) => Epoch::first(at.cluster.now.wall),
             latest => latest.next(),
         };
         self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
@@ -217,7 +217,7 @@ impl<T> Proposer<T> {
 
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
-        let (now, tenant) = (at.around.now, queue.payer());
+        let (now, tenant) = (at.cluster.now, queue.payer());
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
@@ -227,7 +227,7 @@ impl<T> Proposer<T> {
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();
         for mut waiter in std::mem::take(&mut queue.batch) {
-            let lack = waiter.lack_of_space(at.around, &queue.place);
+            let lack = waiter.lack_of_space(at.cluster, &queue.place);
             let apply = if lack.is_some() { Draft::apply_removal } else { Draft::apply };
             match waiter.write.as_deref().map(|write| apply(&mut draft, write)) {
                 Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, lack.unwrap_or(RequestError::DiskFull)),
@@ -255,7 +255,7 @@ impl<T> Proposer<T> {
         let tenant = *sponsor;
 
         let mut request = None;
-        while let Some(to) = poll.next_replica(at.around, is_hedge) {
+        while let Some(to) = poll.next_replica(at.cluster, is_hedge) {
             let request: &VoteRequest = request.get_or_insert_with(|| match poll.phase {
                 RoundPhase::Peek | RoundPhase::Read => VoteRequest::Read { have: poll.newest.ballot },
                 RoundPhase::Prepare(epoch) => VoteRequest::Prepare { epoch, have: poll.newest.ballot },
@@ -265,7 +265,7 @@ impl<T> Proposer<T> {
 
             let bytes = request.written_bytes().unwrap_or(0);
             let voter = VoterShare { to, tenant };
-            if let Some((request_id, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
+            if let Some((request_id, deadline)) = self.votes.begin(at.cluster.now.instant, voter, place, bytes) {
                 poll.waiting.insert(to, request_id);
                 at.out.push(ProposerEffect::Request(OutgoingVoteRequest {
                     to,
@@ -289,7 +289,7 @@ impl<T> Proposer<T> {
             self.respond(at, waiter, response);
         }
 
-        self.remembered.timers.decided(at.around, RowKey::new(queue.partition, &queue.place), LockLease::of(state));
+        self.remembered.timers.decided(at.cluster, RowKey::new(queue.partition, &queue.place), LockLease::of(state));
         self.metrics.rounds += 1;
         (queue.failures_count, queue.failed_sponsor) = (0, None);
         queue.release_permit(&mut self.shares);
@@ -314,8 +314,8 @@ impl<T> Proposer<T> {
 
     /// Notes for handoff the replicas that do not accept the state.
     fn note_pending_handoffs(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
-        let (around, partition) = (at.around, queue.partition);
-        let owners = || around.rings.each_owner(partition).map(|node| (node, poll.lsn_at(around, node)));
+        let (cluster, partition) = (at.cluster, queue.partition);
+        let owners = || cluster.rings.each_owner(partition).map(|node| (node, poll.lsn_at(cluster, node)));
         let Some((by, lsn)) = owners().find(|(_, lsn)| lsn.is_some()) else { return };
 
         for (target, _) in owners().filter(|(_, lsn)| lsn.is_none()) {
@@ -327,7 +327,7 @@ impl<T> Proposer<T> {
 
     /// Lets the round begin again after a random backoff, so that one of two competing proposers gets through.
     fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
-        let now = at.around.now.instant;
+        let now = at.cluster.now.instant;
         let Some(poll) = queue.poll.take() else { return };
         let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(PAUSE_MAX);
         let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
@@ -339,7 +339,7 @@ impl<T> Proposer<T> {
             "retrying a Paxos round"
         );
         queue.failed_sponsor = Some(queue.sponsor);
-        queue.reach = poll.reach(at.around);
+        queue.reach = poll.reach(at.cluster);
         queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));
         queue.release_permit(&mut self.shares);
     }

@@ -43,16 +43,16 @@ pub(crate) struct ChangeListing {
 }
 
 impl ChangeListing {
-    pub(crate) fn new(around: ClusterView<'_>, list: ListChanges) -> Result<Self, RequestError> {
+    pub(crate) fn new(cluster: ClusterView<'_>, list: ListChanges) -> Result<Self, RequestError> {
         let ListChanges { keyspace, partition: index, after, r } = list;
-        let spec = validate::keyspace(around, keyspace)?.spec;
+        let spec = validate::keyspace(cluster, keyspace)?.spec;
         if index >= PARTITIONS_COUNT {
             return Err(RequestError::BadRequest { reason: "no such partition".into() });
         }
         validate::no_replies(r.filter(|_| spec.kind.has_votes()))?;
 
         let partition = Partition { class: spec.class, index };
-        let readable = around.readable_replicas(partition);
+        let readable = cluster.readable_replicas(partition);
         let waiting: SortedMap<_, _> = match after {
             Some(after) => {
                 after.into_iter().filter(|at| readable.contains(&at.node)).map(|at| (at.node, Some(at))).collect()
@@ -63,17 +63,17 @@ impl ChangeListing {
             keyspace,
             partition,
             r,
-            tally: validate::quorum(around.rings, partition, r, |numbers| numbers.r)?.0,
+            tally: validate::quorum(cluster.rings, partition, r, |numbers| numbers.r)?.0,
             unasked: waiting.keys().copied().collect(),
             waiting,
             readable,
-            patient_until: around.now.instant,
+            patient_until: cluster.now.instant,
             page: Some(ChangedKeys { finished: true, ..ChangedKeys::default() }),
         })
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
-        let now = cx.around.now.instant;
+        let now = cx.cluster.now.instant;
         self.patient_until = now + cx.deadline.since(now) / 2;
         self.woken(cx)
     }
@@ -85,7 +85,7 @@ impl ChangeListing {
             let request = PeerChanges { partition: self.partition, keyspace: self.keyspace, after };
             cx.send_request(node, ReplicaRequest::ChangedKeys(request));
         }
-        if cx.around.now.instant < self.patient_until {
+        if cx.cluster.now.instant < self.patient_until {
             cx.wake_at(self.patient_until);
         }
         self.advance(cx)
@@ -93,7 +93,7 @@ impl ChangeListing {
 
     /// Adds the quorums of newly active layouts.
     pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
-        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) = validate::quorum(cx.cluster.rings, self.partition, self.r, |numbers| numbers.r) {
             self.tally.add_quorums(tally);
         }
     }
@@ -102,7 +102,7 @@ impl ChangeListing {
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             self.unasked.insert(from);
             cx.exchange_metadata(from);
-            cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+            cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
         if let PeerResponse::Refused(
@@ -150,7 +150,7 @@ impl ChangeListing {
 
     fn advance(&mut self, cx: &OpContext<'_>) -> Step {
         let has_quorum = self.tally.responses_count() >= self.tally.needed();
-        if !self.waiting.is_empty() && (!has_quorum || cx.around.now.instant < self.patient_until) {
+        if !self.waiting.is_empty() && (!has_quorum || cx.cluster.now.instant < self.patient_until) {
             return Step::Pending;
         }
         // An outage must not look like a gap, after which the backup would read the whole partition.
@@ -184,8 +184,8 @@ pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), Request
 }
 
 /// Returns a tally that needs each of the pinned replicas. Fails if one of them cannot be read.
-pub(super) fn all_of(around: ClusterView<'_>, partition: Partition, pinned: &[NodeId]) -> Result<Tally, RequestError> {
-    let mut replicas = around.readable_replicas(partition);
+pub(super) fn all_of(cluster: ClusterView<'_>, partition: Partition, pinned: &[NodeId]) -> Result<Tally, RequestError> {
+    let mut replicas = cluster.readable_replicas(partition);
     replicas.retain(|node| pinned.contains(node));
     let (replied, needed) = (saturating_u8(replicas.len()), saturating_u8(pinned.len()));
     if replied < needed {

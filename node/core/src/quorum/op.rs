@@ -31,38 +31,42 @@ pub(crate) enum Op {
 impl Op {
     /// Checks a request and creates its operation.
     pub(crate) fn new(
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         session: Actor,
         rights: &Rights,
         request: DataRequest,
     ) -> Result<Self, RequestError> {
         match request {
-            DataRequest::Get(get) => match around.keyspaces.get(&get.place.keyspace).map(|info| info.spec.kind) {
+            DataRequest::Get(get) => match cluster.keyspaces.get(&get.place.keyspace).map(|info| info.spec.kind) {
                 Some(KeyspaceKind::Consistent) => {
-                    Proposing::of_get(around, get).map(|op| Self::Proposing(Box::new(op)))
+                    Proposing::of_get(cluster, get).map(|op| Self::Proposing(Box::new(op)))
                 }
-                Some(KeyspaceKind::Merging { .. }) | None => Read::new(around, get).map(|op| Self::Read(Box::new(op))),
+                Some(KeyspaceKind::Merging { .. }) | None => Read::new(cluster, get).map(|op| Self::Read(Box::new(op))),
             },
-            DataRequest::Propose(proposal) => Proposing::new(around, proposal).map(|op| Self::Proposing(Box::new(op))),
+            DataRequest::Propose(proposal) => Proposing::new(cluster, proposal).map(|op| Self::Proposing(Box::new(op))),
             DataRequest::GetPart(get, footprint) => {
-                Read::partial(around, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
+                Read::partial(cluster, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
             }
-            DataRequest::Write(write) => Write::bound(around, session, write).map(|write| Self::Write(Box::new(write))),
-            DataRequest::Operate(operate) => Write::minted(around, operate).map(|write| Self::Write(Box::new(write))),
+            DataRequest::Write(write) => {
+                Write::bound(cluster, session, write).map(|write| Self::Write(Box::new(write)))
+            }
+            DataRequest::Operate(operate) => Write::minted(cluster, operate).map(|write| Self::Write(Box::new(write))),
             DataRequest::OperateOnCopy(operate) => {
-                Write::minted_for_copy(around, operate).map(|write| Self::Write(Box::new(write)))
+                Write::minted_for_copy(cluster, operate).map(|write| Self::Write(Box::new(write)))
             }
-            DataRequest::Scan(scan) => ScanPages::of_scan(around, scan, None).map(|scan| Self::Scan(Box::new(scan))),
-            DataRequest::Find(find) => ScanPages::of_find(around, rights, *find).map(|scan| Self::Scan(Box::new(scan))),
-            DataRequest::Watch(watch) => Watch::new(around, watch).map(|watch| Self::Watch(Box::new(watch))),
+            DataRequest::Scan(scan) => ScanPages::of_scan(cluster, scan, None).map(|scan| Self::Scan(Box::new(scan))),
+            DataRequest::Find(find) => {
+                ScanPages::of_find(cluster, rights, *find).map(|scan| Self::Scan(Box::new(scan)))
+            }
+            DataRequest::Watch(watch) => Watch::new(cluster, watch).map(|watch| Self::Watch(Box::new(watch))),
             DataRequest::Backup(request) => Ok(match *request {
-                BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(around, list)?)),
+                BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(cluster, list)?)),
                 BackupRequest::Scan { scan, pinned } => {
-                    Self::Scan(Box::new(ScanPages::of_scan(around, scan, Some(pinned))?))
+                    Self::Scan(Box::new(ScanPages::of_scan(cluster, scan, Some(pinned))?))
                 }
                 BackupRequest::Get { place, r, pinned } => {
-                    let read = Read::new(around, Get { place, r, min_ctx: None })?;
-                    Self::Read(Box::new(read.pin(around, &pinned)?))
+                    let read = Read::new(cluster, Get { place, r, min_ctx: None })?;
+                    Self::Read(Box::new(read.pin(cluster, &pinned)?))
                 }
             }),
             // These requests take several operations.

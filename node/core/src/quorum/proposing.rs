@@ -33,8 +33,8 @@ pub(crate) struct Proposing {
 }
 
 impl Proposing {
-    pub(crate) fn new(around: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
-        let info = validate::keyspace(around, proposal.place.keyspace)?;
+    pub(crate) fn new(cluster: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
+        let info = validate::keyspace(cluster, proposal.place.keyspace)?;
         if !info.spec.kind.has_versions() {
             let reason = format!(
                 "keyspace `{}` is not consistent, so it has no versions, conditions or locks; use a \
@@ -49,14 +49,14 @@ impl Proposing {
         }
 
         // The holders of the newest layout come first, in the order that clients use.
-        let mut candidates = around.rings.owners(partition);
-        let newest_count = around.rings.target().preference(partition).primaries.len();
+        let mut candidates = cluster.rings.owners(partition);
+        let newest_count = cluster.rings.target().preference(partition).primaries.len();
         order_proposers(&proposal.place, &mut candidates[..newest_count]);
-        let has_memory = |node: &NodeId| !around.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken();
-        candidates.retain(|node| around.alive.contains(node) && has_memory(node));
-        candidates.sort_by_key(|node| (!proposal.is_failover || *node != around.me, around.suspects.contains(node)));
+        let has_memory = |node: &NodeId| !cluster.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken();
+        candidates.retain(|node| cluster.alive.contains(node) && has_memory(node));
+        candidates.sort_by_key(|node| (!proposal.is_failover || *node != cluster.me, cluster.suspects.contains(node)));
 
-        let (replied, needed) = majorities(around.rings, partition).reach(|node| candidates.contains(node));
+        let (replied, needed) = majorities(cluster.rings, partition).reach(|node| candidates.contains(node));
         if replied < needed {
             return Err(RequestError::Unavailable { replied, needed });
         }
@@ -66,9 +66,9 @@ impl Proposing {
     }
 
     /// Creates the read for an ordinary `Get`. Its response includes every context that a client can have.
-    pub(crate) fn of_get(around: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
+    pub(crate) fn of_get(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         validate::no_replies(get.r)?;
-        Self::new(around, Proposal { place: get.place, write: None, is_failover: false })
+        Self::new(cluster, Proposal { place: get.place, write: None, is_failover: false })
     }
 
     /// Asks the next replica to propose.
@@ -81,8 +81,8 @@ impl Proposing {
         self.waiting.insert(node);
         cx.send_request(node, ReplicaRequest::Propose(self.proposal.clone()));
         // This node's own proposer needs no time limit, because it cannot die alone.
-        if node != cx.around.me {
-            cx.wake_at(cx.around.now.instant + proposer_patience(cx.around.farthest()));
+        if node != cx.cluster.me {
+            cx.wake_at(cx.cluster.now.instant + proposer_patience(cx.cluster.farthest()));
         }
         Step::Pending
     }
@@ -93,7 +93,7 @@ impl Proposing {
             return self.respond(Ok(ClientResponse::Decided(outcome)));
         }
         if let PeerResponse::Current { object } = &response
-            && let Ok(context) = EncodedContext::seal_of(cx.around.context_keys, &self.proposal.place, object)
+            && let Ok(context) = EncodedContext::seal_of(cx.cluster.context_keys, &self.proposal.place, object)
         {
             let got = Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE };
             return self.respond(Ok(ClientResponse::Got(got)));
@@ -103,7 +103,7 @@ impl Proposing {
         if refusal == Refusal::UnknownView {
             cx.exchange_metadata(from);
             self.candidates.insert(0, from);
-            cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+            cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
 

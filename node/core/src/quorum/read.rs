@@ -103,19 +103,19 @@ impl Merged {
 }
 
 impl Read {
-    pub(crate) fn new(around: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
-        let info = validate::keyspace(around, get.place.keyspace)?;
+    pub(crate) fn new(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
+        let info = validate::keyspace(cluster, get.place.keyspace)?;
         let partition = validate::place(info, &get.place)?;
-        let (mut tally, weak) = validate::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
+        let (mut tally, weak) = validate::quorum(cluster.rings, partition, get.r, |numbers| numbers.r)?;
         if let Some(seen) = &get.min_ctx {
-            validate::sealed(around, &get.place, seen)?;
+            validate::sealed(cluster, &get.place, seen)?;
         }
         // The rows of an expiring keyspace end with their contexts, so no replica may have what the client has seen.
         let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s().is_none());
 
-        let primaries = around.rings.owners(partition);
-        let is_catching_up = |node: &&NodeId| around.is_catching_up(**node);
-        let (replied, needed) = tally.reach(|node| around.alive.contains(node) && !is_catching_up(&node));
+        let primaries = cluster.rings.owners(partition);
+        let is_catching_up = |node: &&NodeId| cluster.is_catching_up(**node);
+        let (replied, needed) = tally.reach(|node| cluster.alive.contains(node) && !is_catching_up(&node));
         if replied < needed {
             return Err(RequestError::Unavailable { replied, needed });
         }
@@ -133,7 +133,7 @@ impl Read {
             is_relaxed: weak || get.r == Some(1) || (info.spec.class.w == 1 && needed == 1 && primaries.len() > 1),
             primaries_count: primaries.len(),
             tally,
-            candidates: order(around, &get.place, primaries),
+            candidates: order(cluster, &get.place, primaries),
             place: get.place,
             waiting: SortedMap::new(),
             behind: SortedSet::new(),
@@ -142,7 +142,7 @@ impl Read {
             bytes_max: None,
             footprint: None,
             late_excerpts: SortedSet::new(),
-            horizon: around.calendar.horizon,
+            horizon: cluster.calendar.horizon,
             merged: Merged::Same(Bytes::new()),
             is_pinned: false,
             responded: false,
@@ -150,14 +150,14 @@ impl Read {
     }
 
     /// Makes this a read of a backup, which needs these replicas in addition to its quorum.
-    pub(crate) fn pin(mut self, around: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
-        self.tally.add_quorums(backup::all_of(around, self.partition, pinned)?);
+    pub(crate) fn pin(mut self, cluster: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
+        self.tally.add_quorums(backup::all_of(cluster, self.partition, pinned)?);
         Ok(Self { is_pinned: true, is_relaxed: false, ..self })
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         // The other replicas are asked when the digest of this node's own copy is known.
-        if self.candidates.first() == Some(&cx.around.me) {
+        if self.candidates.first() == Some(&cx.cluster.me) {
             self.send_to_next(cx);
         } else {
             self.send_to_enough(cx);
@@ -169,18 +169,18 @@ impl Read {
     /// Adds the quorums of newly active layouts. Earlier responses still count, because they were given after
     /// the read began. After a new horizon they do not.
     pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
-        if std::mem::replace(&mut self.horizon, cx.around.calendar.horizon) != self.horizon {
+        if std::mem::replace(&mut self.horizon, cx.cluster.calendar.horizon) != self.horizon {
             self.discard_replies(cx);
         }
         if self.responded {
             return;
         }
-        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) = validate::quorum(cx.cluster.rings, self.partition, self.r, |numbers| numbers.r) {
             self.tally.add_quorums(tally);
         }
-        let owners = cx.around.rings.owners(self.partition);
+        let owners = cx.cluster.rings.owners(self.partition);
         self.primaries_count = self.primaries_count.max(owners.len());
-        for node in order(cx.around, &self.place, owners) {
+        for node in order(cx.cluster, &self.place, owners) {
             let is_known = self.replies.contains_key(&node)
                 || self.waiting.contains_key(&node)
                 || self.behind.contains(&node)
@@ -204,7 +204,7 @@ impl Read {
         match (response, requested_with) {
             (PeerResponse::State { object, digest }, _) => {
                 // The object of this node's own replica was decoded there, and need not be checked again.
-                if (from == cx.around.me || is_object(&object)) && self.merge(object, digest).is_ok() {
+                if (from == cx.cluster.me || is_object(&object)) && self.merge(object, digest).is_ok() {
                     self.reply(cx, from, digest)
                 } else {
                     self.lost(cx, from)
@@ -219,7 +219,7 @@ impl Read {
             (PeerResponse::Refused(Refusal::UnknownView), _) => {
                 cx.exchange_metadata(from);
                 self.behind.insert(from);
-                cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+                cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
                 Step::Pending
             }
             (PeerResponse::Refused(Refusal::Request(error)), _) => self.respond(Err(error)),
@@ -298,7 +298,7 @@ impl Read {
         }
         self.have = None;
         self.merged = Merged::Same(Bytes::new());
-        cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+        cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
     }
 
     /// Merges the object that a replica has shown. Nothing is decoded as long as all objects are equal.
@@ -330,7 +330,7 @@ impl Read {
             self.repair(cx);
             return Step::Pending;
         }
-        if from == cx.around.me {
+        if from == cx.cluster.me {
             self.have = Some(digest);
             self.send_to_enough(cx);
         }
@@ -372,7 +372,7 @@ impl Read {
 
     fn got(&self, cx: &OpContext<'_>) -> Got {
         // If nothing has changed since the client's last request, its own context saves two hashes.
-        let (keys, object) = (cx.around.context_keys, self.merged.encode());
+        let (keys, object) = (cx.cluster.context_keys, self.merged.encode());
         let same = self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
         let seal =
             || EncodedContext::seal_of(keys, &self.place, &object).expect("the object was decoded or encoded before");
@@ -434,11 +434,11 @@ impl Read {
     /// Sets the time at which one more replica is asked.
     fn await_hedge(&self, cx: &mut OpContext<'_>) {
         let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
-        cx.wake_at(cx.around.now.instant + delay.unwrap_or(cx.hedge.delay()));
+        cx.wake_at(cx.cluster.now.instant + delay.unwrap_or(cx.hedge.delay()));
     }
 
     fn send_if_alive(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> bool {
-        let is_alive = cx.around.alive.contains(&node);
+        let is_alive = cx.cluster.alive.contains(&node);
         if is_alive {
             self.send_request(cx, node);
         } else {
@@ -477,10 +477,10 @@ fn is_object(bytes: &Bytes) -> bool {
 
 /// Returns the replicas in the order in which they are asked. If this node is none of them, the order of equally good ones
 /// differs from key to key, which spreads the load. Replicas that are catching up are left out.
-fn order(around: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
+fn order(cluster: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
     let rotation = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
     primaries.rotate_left(rotation);
-    primaries.retain(|node| !around.is_catching_up(*node));
-    around.sort_by_preference(&mut primaries);
+    primaries.retain(|node| !cluster.is_catching_up(*node));
+    cluster.sort_by_preference(&mut primaries);
     primaries
 }

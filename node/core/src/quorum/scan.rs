@@ -83,30 +83,30 @@ enum Halt {
 impl ScanPages {
     /// Checks a scan. That of a backup needs the `pinned` replicas in addition to its quorum.
     pub(crate) fn of_scan(
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         scan: Scan,
         pinned: Option<Vec<NodeId>>,
     ) -> Result<Self, RequestError> {
-        let selection = Selection::new(around, Find { scan, query: Query::default(), count: false }, pinned)?;
-        Ok(Self::new(around, selection, VecDeque::new()))
+        let selection = Selection::new(cluster, Find { scan, query: Query::default(), count: false }, pinned)?;
+        Ok(Self::new(cluster, selection, VecDeque::new()))
     }
 
     /// Checks a query, and chooses among the indexes that `rights` cover.
-    pub(crate) fn of_find(around: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
-        let selection = Selection::new(around, find, None)?;
-        let indexes = around.indexes.get(&selection.scan.keyspace).map_or(&[][..], Vec::as_slice);
+    pub(crate) fn of_find(cluster: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
+        let selection = Selection::new(cluster, find, None)?;
+        let indexes = cluster.indexes.get(&selection.scan.keyspace).map_or(&[][..], Vec::as_slice);
         let mut plans = QueryPlan::by_indexes(&selection, rights, indexes);
         if selection.named_keys().is_some() && !plans.is_empty() {
             plans.push_front(QueryPlan::by_rows(&selection));
         }
-        Ok(Self::new(around, selection, plans))
+        Ok(Self::new(cluster, selection, plans))
     }
 
-    fn new(around: ClusterView<'_>, selection: Selection, mut plans: VecDeque<QueryPlan>) -> Self {
+    fn new(cluster: ClusterView<'_>, selection: Selection, mut plans: VecDeque<QueryPlan>) -> Self {
         plans.push_back(QueryPlan::by_rows(&selection));
         let first = plans.pop_front().expect("a plan was just added");
         Self {
-            walk: ListWalk::new(around, first),
+            walk: ListWalk::new(cluster, first),
             selection,
             fallbacks: plans,
             reads: Reads::default(),
@@ -120,7 +120,7 @@ impl ScanPages {
 
     /// Adds the quorums of newly active layouts.
     pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
-        self.walk.view_changed(cx.around, &self.selection);
+        self.walk.view_changed(cx.cluster, &self.selection);
     }
 
     pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, id: RequestId, response: PeerResponse) -> Step {
@@ -145,7 +145,7 @@ impl ScanPages {
     }
 
     pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
-        self.walk.woken(cx.around);
+        self.walk.woken(cx.cluster);
         self.advance(cx)
     }
 
@@ -223,7 +223,7 @@ impl ScanPages {
         if self.is_finished() {
             return Step::Pending;
         }
-        let now = cx.around.now.instant;
+        let now = cx.cluster.now.instant;
         let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 4 * 3);
         let (state, wake) = match self.run(cx, ends_at <= now) {
             Halt::Wait => (State::Waiting, self.walk.wakes_at().chain((now < ends_at).then_some(ends_at)).min()),
@@ -360,7 +360,7 @@ impl ScanPages {
         let Some(plan) = self.fallbacks.pop_front() else {
             return self.fail(cx, self.selection.needs_index(self.obstacle));
         };
-        self.walk = ListWalk::new(cx.around, plan);
+        self.walk = ListWalk::new(cx.cluster, plan);
         self.reads.clear();
         self.results = Results::default();
         self.work =
@@ -371,12 +371,12 @@ impl ScanPages {
     /// Responds with the rows up to `frontier`, or with all of them.
     fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
         self.state = State::Responded;
-        let page = std::mem::take(&mut self.results).into_page(cx.around, &self.selection, frontier);
+        let page = std::mem::take(&mut self.results).into_page(cx.cluster, &self.selection, frontier);
         let complete = page.left_out.is_none();
         Step::Respond(Ok(ClientResponse::Page(Page {
             complete,
             left_out: page.left_out.filter(|_| self.walk.plan.is_ordered),
-            horizon: if complete { cx.around.calendar.horizon } else { Day::NONE },
+            horizon: if complete { cx.cluster.calendar.horizon } else { Day::NONE },
             examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count).unwrap_or(u32::MAX),
             index: self.walk.plan.index.as_ref().map(|access| access.index.name.clone()),
             ..page

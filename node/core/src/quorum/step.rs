@@ -23,7 +23,7 @@ pub(crate) enum Step {
 
 /// The context of a step: data to use, and effects to collect.
 pub(crate) struct OpContext<'a> {
-    pub(crate) around: ClusterView<'a>,
+    pub(crate) cluster: ClusterView<'a>,
     pub(crate) deadline: Instant,
     pub(crate) hedge: &'a Hedge,
     pub(crate) next_id: &'a mut u64,
@@ -54,7 +54,7 @@ impl OpContext<'_> {
 
     /// Returns the `bytes_max` of a request for an object. This node's own replica needs none.
     pub(crate) fn limit_for(&self, to: NodeId, bytes: u32) -> Option<u32> {
-        (to != self.around.me).then_some(bytes)
+        (to != self.cluster.me).then_some(bytes)
     }
 
     /// Returns the id that the next replica request will get.
@@ -93,7 +93,7 @@ impl OpContext<'_> {
             tenant: None,
             is_relaxed: false,
             follows_bulk: false,
-            horizon: self.around.calendar.horizon,
+            horizon: self.cluster.calendar.horizon,
             caller: (),
         };
         self.requests.push((request, is_awaited));

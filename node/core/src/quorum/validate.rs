@@ -24,14 +24,14 @@ use super::tally::Tally;
 use crate::cluster::ring::{Numbers, Rings};
 
 /// Returns the keyspace with this id.
-pub(crate) fn keyspace<'a>(around: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
-    around.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
+pub(crate) fn keyspace<'a>(cluster: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
+    cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
 }
 
 /// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` a right.
 /// If the caller may only delete the key, returns the refusal for a removal of a part of it.
 pub(crate) fn permit(
-    around: ClusterView<'_>,
+    cluster: ClusterView<'_>,
     rights: &Rights,
     request: &DataRequest,
     granted: Option<Right>,
@@ -54,7 +54,7 @@ pub(crate) fn permit(
     }
     rights.check_names(request)?;
 
-    let action = Action::of(request, &keyspace(around, subject.keyspace)?.name);
+    let action = Action::of(request, &keyspace(cluster, subject.keyspace)?.name);
     if let Some(right) = granted {
         return Ok((right == Right::Delete).then(|| rights.refusal(action)));
     }
@@ -153,15 +153,15 @@ pub(crate) fn merges(info: &KeyspaceInfo) -> Result<(), RequestError> {
 }
 
 /// Verifies and decodes a context that a client presents for `place`.
-pub(crate) fn open(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
-    sealed(around, place, context)?;
+pub(crate) fn open(cluster: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
+    sealed(cluster, place, context)?;
     context.claim().map_err(context_error)
 }
 
 /// Checks that this cluster has sealed a context for `place`.
-pub(crate) fn sealed(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<(), RequestError> {
+pub(crate) fn sealed(cluster: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<(), RequestError> {
     check_contexts(std::slice::from_ref(context))?;
-    context.verify(around.context_keys, place).map_err(context_error)
+    context.verify(cluster.context_keys, place).map_err(context_error)
 }
 
 fn context_error(error: ContextError) -> RequestError {
@@ -174,19 +174,19 @@ fn context_error(error: ContextError) -> RequestError {
 
 /// Verifies several contexts, and returns the events that they cover together.
 pub(crate) fn open_all(
-    around: ClusterView<'_>,
+    cluster: ClusterView<'_>,
     place: &Place,
     contexts: &[EncodedContext],
 ) -> Result<Context, RequestError> {
     let mut presented = Context::default();
     for context in contexts {
-        presented.join(&open(around, place, context)?);
+        presented.join(&open(cluster, place, context)?);
     }
     Ok(presented)
 }
 
 /// Decodes a delta, and checks that `session` may write it.
-pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> Result<Object, RequestError> {
+pub(crate) fn delta(cluster: ClusterView<'_>, session: Actor, write: &Write) -> Result<Object, RequestError> {
     let delta = Object::decode_delta(&write.delta).map_err(|error| {
         let reason = if error != DecodeError::TooMany {
             format!("cannot decode the delta: {error}")
@@ -198,10 +198,10 @@ pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> R
         };
         RequestError::BadRequest { reason }
     })?;
-    let presented = open_all(around, &write.place, &write.contexts)?;
-    let wall = around.now.wall;
-    session_lives(session, around.calendar.day_at(wall))?;
-    delta.authored_by(session, &presented, around.calendar.horizon).map_err(|error| {
+    let presented = open_all(cluster, &write.place, &write.contexts)?;
+    let wall = cluster.now.wall;
+    session_lives(session, cluster.calendar.day_at(wall))?;
+    delta.authored_by(session, &presented, cluster.calendar.horizon).map_err(|error| {
         if error == AuthorError::NoDot { RequestError::ForeignSession } else { RequestError::ForgedContext }
     })?;
     if delta.hlc_max().is_implausible(wall) {
@@ -213,17 +213,17 @@ pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> R
 /// Checks that this node can tell the time, if a write depends on it. `expires` tells whether a written register value
 /// has an expiry of its own; it returns `None` if the write has no such value.
 pub(crate) fn time_known(
-    around: ClusterView<'_>,
+    cluster: ClusterView<'_>,
     info: &KeyspaceInfo,
     expires: impl FnOnce() -> Option<bool>,
 ) -> Result<(), RequestError> {
-    let step_ms = around.clock_step_ms.filter(|_| !Rule::LifetimesNeedTrust.is_broken());
-    let is_doubtful = around.clock_dispute_ms.is_some() || step_ms.is_some();
+    let step_ms = cluster.clock_step_ms.filter(|_| !Rule::LifetimesNeedTrust.is_broken());
+    let is_doubtful = cluster.clock_dispute_ms.is_some() || step_ms.is_some();
     let Some(expires) = is_doubtful.then(expires).flatten() else { return Ok(()) };
 
     // A wrong date is replaced by the next write, but a wrong expiry stays.
     let expires = expires || info.spec.ttl_s().is_some();
-    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict().is_lww()).map(clock_dispute);
+    let dispute = cluster.clock_dispute_ms.filter(|_| expires || info.spec.conflict().is_lww()).map(clock_dispute);
     let reason = dispute.or_else(|| step_ms.filter(|_| expires).map(clock_step));
     reason.map_or(Ok(()), |reason| Err(RequestError::NotServing { reason }))
 }

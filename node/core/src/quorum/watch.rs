@@ -51,8 +51,8 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(around: ClusterView<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
-        let watched = Watched::new(around, watch.place, watch.partition)?;
+    pub(crate) fn new(cluster: ClusterView<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
+        let watched = Watched::new(cluster, watch.place, watch.partition)?;
         Ok(match watch.cursor {
             Some(bytes) => Self::at(WatchCursor::decode(&bytes, watched.hash)?, watched),
             None => Self::polling(watched, PollKind::Beginning, Marks::new()),
@@ -94,7 +94,7 @@ impl Watch {
         if let Some(poll) = &mut self.poll {
             poll.reset();
         }
-        cx.wake_at(cx.around.now.instant);
+        cx.wake_at(cx.cluster.now.instant);
     }
 
     pub(crate) fn on_response(
@@ -120,12 +120,12 @@ impl Watch {
         if self.poll.is_some() {
             return self.step_poll(cx, |poll, cx| poll.expired(cx));
         }
-        self.follow(cx).unwrap_or_else(|| self.respond_with(Vec::new(), cx.around.calendar.horizon))
+        self.follow(cx).unwrap_or_else(|| self.respond_with(Vec::new(), cx.cluster.calendar.horizon))
     }
 
     /// Fails if the keyspace was dropped, because no replica reports that.
     pub(crate) fn end_if_dropped(&mut self, cx: &OpContext<'_>) -> Step {
-        validate::keyspace(cx.around, self.watched.place.keyspace)
+        validate::keyspace(cx.cluster, self.watched.place.keyspace)
             .map_or_else(|gone| self.respond(Err(gone)), |_| Step::Pending)
     }
 
@@ -174,11 +174,11 @@ impl Watch {
         let Some(mut poll) = self.poll.take_if(|_| !self.has_responded) else { return Step::Pending };
         let mut step = take(&mut poll, cx);
         if matches!(step, Step::Pending) && poll.is_probed() {
-            let now = cx.around.now.instant;
+            let now = cx.cluster.now.instant;
             let until = *self.joins_until.get_or_insert(now + transit(cx));
             let shared = cx.shared_polls.join(now, &self.watched, cx.account, || poll.present_marks());
-            if let Some((id, recent)) = shared.filter(|(_, recent)| recent.covers(cx.around, poll.read_marks())) {
-                if poll.is_read_by(cx.around, recent.marks()) {
+            if let Some((id, recent)) = shared.filter(|(_, recent)| recent.covers(cx.cluster, poll.read_marks())) {
+                if poll.is_read_by(cx.cluster, recent.marks()) {
                     self.cursor.move_to(id, poll.read_marks().clone());
                     if let Some(step) = self.follow(cx) {
                         return step;
@@ -197,12 +197,12 @@ impl Watch {
 
     /// Responds with the news of the shared poll, or waits for some. Returns `None` if that poll cannot serve the cursor.
     fn follow(&mut self, cx: &mut OpContext<'_>) -> Option<Step> {
-        let (now, id) = (cx.around.now.instant, self.cursor.receipt?.poll);
-        if !self.watched.leads_on(cx.around, &self.cursor.marks) {
+        let (now, id) = (cx.cluster.now.instant, self.cursor.receipt?.poll);
+        if !self.watched.leads_on(cx.cluster, &self.cursor.marks) {
             return None;
         }
         let recent = cx.shared_polls.visit(now, id, &self.watched, cx.account.tenant())?;
-        let (rows, horizon) = recent.advance(cx.around, &mut self.cursor)?;
+        let (rows, horizon) = recent.advance(cx.cluster, &mut self.cursor)?;
 
         let quiet_at = *self.quiet_at.get_or_insert_with(|| now + cx.deadline.since(now).saturating_sub(transit(cx)));
         let is_due = !rows.is_empty() || quiet_at <= now || has_aged(self.lsns_sum, &self.cursor.marks);
@@ -212,7 +212,7 @@ impl Watch {
     /// Waits for the next round of a shared poll.
     fn wait(&mut self, cx: &mut OpContext<'_>, id: SharedPollId, until: Instant) -> Step {
         if self.waits_at != Some(id) {
-            cx.shared_polls.leave(cx.around.now.instant, cx.op, self);
+            cx.shared_polls.leave(cx.cluster.now.instant, cx.op, self);
         }
         self.waits_at = Some(id);
         cx.shared_polls.wait(id, cx.op);
@@ -233,7 +233,7 @@ impl Watch {
 
 /// Returns the time that is allowed for the way of a response: `TRANSIT`, or less before a near deadline.
 fn transit(cx: &OpContext<'_>) -> Duration {
-    (cx.deadline.since(cx.around.now.instant) / 10).min(TRANSIT)
+    (cx.deadline.since(cx.cluster.now.instant) / 10).min(TRANSIT)
 }
 
 /// Time after which a response counts as late. Guess: a round trip around the world.

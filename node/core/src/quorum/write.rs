@@ -99,13 +99,13 @@ enum WriteStage {
 
 impl Write {
     /// Creates a write from a delta that the session of the client's connection has bound.
-    pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
-        let info = validate::keyspace(around, write.place.keyspace)?;
+    pub(crate) fn bound(cluster: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
+        let info = validate::keyspace(cluster, write.place.keyspace)?;
         check_contexts(&write.contexts)?;
-        let delta = validate::delta(around, session, &write)?;
+        let delta = validate::delta(cluster, session, &write)?;
         info.spec.check_delta(&delta)?;
         let has_value = delta.has_value();
-        validate::time_known(around, info, || has_value.then(|| !delta.expiring().is_empty()))?;
+        validate::time_known(cluster, info, || has_value.then(|| !delta.expiring().is_empty()))?;
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
         let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
         let payload = Payload::Bound {
@@ -114,14 +114,14 @@ impl Write {
             must_win,
             has_read: write.has_read,
         };
-        let mut op = Self::new(around, info, write.place, wanted, payload)?;
+        let mut op = Self::new(cluster, info, write.place, wanted, payload)?;
         op.is_restore = write.is_restore;
         op.bound = Some((delta.context().clone(), delta.hlc_max()));
         Ok(op)
     }
 
     fn new(
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         info: &KeyspaceInfo,
         place: Place,
         wanted: validate::Wanted,
@@ -129,15 +129,15 @@ impl Write {
     ) -> Result<Self, RequestError> {
         validate::merges(info)?;
         let partition = validate::place(info, &place)?;
-        let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
+        let (tally, weak) = validate::quorum(cluster.rings, partition, wanted.w, |numbers| numbers.w)?;
 
-        let primaries = around.rings.owners(partition);
-        let validators = Validators::of(around, &primaries);
+        let primaries = cluster.rings.owners(partition);
+        let validators = Validators::of(cluster, &primaries);
         let mode = wanted.quorum.unwrap_or(info.spec.quorum());
-        let fallbacks = Fallbacks::of(around, mode, partition, &primaries);
+        let fallbacks = Fallbacks::of(cluster, mode, partition, &primaries);
 
         // Refuse at once if the reachable nodes cannot make a quorum.
-        let (replied, needed) = tally.reach(|node| around.alive.contains(node));
+        let (replied, needed) = tally.reach(|node| cluster.alive.contains(node));
         if usize::from(replied) + fallbacks.left() < usize::from(needed) {
             return Err(RequestError::Unavailable { replied, needed });
         }
@@ -177,12 +177,12 @@ impl Write {
             return;
         }
 
-        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
+        if let Ok((tally, _)) = validate::quorum(cx.cluster.rings, self.partition, self.w, |numbers| numbers.w) {
             self.tally.add_quorums(tally);
         }
 
         let is_validated = self.validators.at().is_none() && self.may_be_stored;
-        for node in cx.around.rings.owners(self.partition) {
+        for node in cx.cluster.rings.owners(self.partition) {
             if self.primaries.contains(&node) {
                 continue;
             }
@@ -193,7 +193,7 @@ impl Write {
                 self.tally.lose(node);
             } else if !is_validated {
                 self.others.insert(node);
-            } else if cx.around.alive.contains(&node) {
+            } else if cx.cluster.alive.contains(&node) {
                 self.send(cx, node);
             } else {
                 self.tally.lose(node);
@@ -202,7 +202,7 @@ impl Write {
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
-        self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.around.now.instant);
+        self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.cluster.now.instant);
         let step = self.send_to_next_validator(cx);
         self.settle(cx, false);
         step
@@ -257,7 +257,7 @@ impl Write {
         for node in std::mem::take(&mut self.behind) {
             self.send(cx, node);
         }
-        let now = cx.around.now.instant;
+        let now = cx.cluster.now.instant;
         let is_open = self.validators.until().is_none_or(|until| until > now);
         let step = if is_open { self.decide(cx) } else { self.pass_by(cx) };
         if let Some(at) = self.validators.until().or(self.hedge_at).filter(|at| *at > now) {
@@ -350,10 +350,10 @@ impl Write {
     fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
         self.tally.count_response(self.fallbacks.note_stored(from).unwrap_or(from));
         self.acks.take(from, applied);
-        let void: Vec<NodeId> = self.acks.void(cx.around.replaced).collect();
+        let void: Vec<NodeId> = self.acks.void(cx.cluster.replaced).collect();
         for node in void {
             let primary = self.fallbacks.lose(node).unwrap_or(node);
-            let is_acked = self.acks.counts(primary, cx.around.replaced) || self.fallbacks.has_hint_for(primary);
+            let is_acked = self.acks.counts(primary, cx.cluster.replaced) || self.fallbacks.has_hint_for(primary);
             if !is_acked {
                 self.tally.revoke(primary);
             }
@@ -382,7 +382,7 @@ impl Write {
                 self.respond(Ok(ClientResponse::Written(Written {
                     acks: self.tally.responses_count(),
                     fallbacks: self.fallbacks_count(),
-                    context: EncodedContext::seal(cx.around.context_keys, &self.place, &context),
+                    context: EncodedContext::seal(cx.cluster.context_keys, &self.place, &context),
                     weak: self.weak,
                     hlc,
                     delta,
@@ -411,7 +411,7 @@ impl Write {
             return;
         }
 
-        let is_before_hedge = self.hedge_at.is_some_and(|until| until > cx.around.now.instant);
+        let is_before_hedge = self.hedge_at.is_some_and(|until| until > cx.cluster.now.instant);
         for primary in self.primaries.clone() {
             let verdict = self.tally.verdict();
             let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
@@ -425,7 +425,7 @@ impl Write {
                 continue;
             }
 
-            let is_available = |node| cx.around.alive.contains(&node);
+            let is_available = |node| cx.cluster.alive.contains(&node);
             if let Some(fallback) = self.fallbacks.choose(primary, is_available) {
                 self.tally.await_again(primary);
                 self.send(cx, fallback);
@@ -437,7 +437,7 @@ impl Write {
         let role = match self.fallbacks.primary_of(node) {
             Some(target) => WriteRole::StoreHint { target },
             // While a slow replica may still bind the operation, a mint here could make it count twice.
-            None if self.is_unbound() && (node != cx.around.me || self.validators.has_passed()) => WriteRole::Bind,
+            None if self.is_unbound() && (node != cx.cluster.me || self.validators.has_passed()) => WriteRole::Bind,
             None if self.is_restore => WriteRole::Restore,
             None if self.validators.at().is_some() => WriteRole::Validate,
             None => WriteRole::Apply,

@@ -54,7 +54,7 @@ impl Batch {
         self.missing -= 1;
 
         if self.missing == 0 {
-            for (index, _) in self.limited.iter().filter(|(_, validity)| validity.left(cx.around).is_zero()) {
+            for (index, _) in self.limited.iter().filter(|(_, validity)| validity.left(cx.cluster).is_zero()) {
                 self.results[*index] = Err(NO_ROW);
             }
             cx.respond(Ok(ClientResponse::Batch(std::mem::take(&mut self.results))));

@@ -18,7 +18,7 @@ use crate::quorum::watch::shared::SharedPolls;
 use crate::quorum::{ClusterView, OpId};
 
 pub(crate) struct TaskContext<'a> {
-    pub(crate) around: ClusterView<'a>,
+    pub(crate) cluster: ClusterView<'a>,
     pub(crate) id: OpId,
     pub(crate) client: &'a mut Call<()>,
     /// The memory of the task, and later of its response. In `on_result` it is at least that of the result.
@@ -64,7 +64,7 @@ impl TaskContext<'_> {
     /// Starts an operation that was just created, without admission.
     pub(super) fn run(&mut self, op: Result<Op, RequestError>, deadline: Instant) {
         self.steps.push_back(match op {
-            Ok(op) => TaskStep::Run { op, view: self.around.view, deadline },
+            Ok(op) => TaskStep::Run { op, view: self.cluster.view, deadline },
             Err(error) => TaskStep::Fail(0, error),
         });
     }
@@ -82,7 +82,7 @@ impl TaskContext<'_> {
 
     /// Returns a deadline that leaves half of the remaining time to later requests.
     pub(super) fn half_time(&self) -> Instant {
-        let now = self.around.now.instant;
+        let now = self.cluster.now.instant;
         now + self.client.deadline.since(now) / 2
     }
 }

@@ -34,8 +34,8 @@ pub(crate) struct GroupCall {
 }
 
 /// Returns the read of a key of `access`.
-fn row_read(around: ClusterView<'_>, key: String) -> Result<Proposal, RequestError> {
-    let found = around.keyspaces.values().find(|info| info.name.as_str() == ACCESS_KEYSPACE);
+fn row_read(cluster: ClusterView<'_>, key: String) -> Result<Proposal, RequestError> {
+    let found = cluster.keyspaces.values().find(|info| info.name.as_str() == ACCESS_KEYSPACE);
     let Some(info) = found.filter(|info| info.spec.kind.has_votes() && info.spec.layout == KeyspaceLayout::Key) else {
         let reason = "groups need the consistent keyspace `access` with layout key, which `shoal policy apply` creates";
         return Err(RequestError::NotServing { reason: reason.into() });

@@ -33,8 +33,8 @@ enum NumberedStage {
 }
 
 impl NumberedTask {
-    pub(super) fn new(around: ClusterView<'_>, mut operate: Operate, number: u32) -> Result<Self, RequestError> {
-        let info = validate::keyspace(around, operate.place.keyspace)?;
+    pub(super) fn new(cluster: ClusterView<'_>, mut operate: Operate, number: u32) -> Result<Self, RequestError> {
+        let info = validate::keyspace(cluster, operate.place.keyspace)?;
         validate::merges(info)?;
         let invalid = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         if info.spec.ttl_max_s().is_some() {
@@ -42,7 +42,7 @@ impl NumberedTask {
         } else if number == 0 {
             return invalid("the writes of a session are numbered from 1");
         }
-        info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
+        info.spec.prepare_at_node(&mut operate.operation, cluster.now.wall)?;
 
         let footprint = Footprint::of(&operate.operation);
         Ok(Self { operate, number, spec: info.spec, footprint, read_error: None, stage: NumberedStage::Reading })
@@ -130,7 +130,7 @@ impl NumberedTask {
         if cx.limits.crowds_out(found, cx.client.session) {
             return Ok(None);
         }
-        let (Operate { place, operation, context, w, quorum }, wall) = (&self.operate, cx.around.now.wall);
+        let (Operate { place, operation, context, w, quorum }, wall) = (&self.operate, cx.cluster.now.wall);
         let seen = self.seen(cx)?;
         let numbered = self.numbered(cx, seen.as_ref());
 
@@ -179,7 +179,7 @@ impl NumberedTask {
     }
 
     fn seen(&self, cx: &TaskContext<'_>) -> Result<Option<Context>, RequestError> {
-        self.operate.context.as_ref().map(|seen| validate::open(cx.around, &self.operate.place, seen)).transpose()
+        self.operate.context.as_ref().map(|seen| validate::open(cx.cluster, &self.operate.place, seen)).transpose()
     }
 
     /// Returns whether the operation has its effect only on content that the read shows.

@@ -23,13 +23,13 @@ pub(crate) struct ReadThenWrite {
 }
 
 impl ReadThenWrite {
-    pub(super) fn new(around: ClusterView<'_>, get: Get, write: Box<Write>) -> Self {
-        Self { get, write: Some(write), view: around.view }
+    pub(super) fn new(cluster: ClusterView<'_>, get: Get, write: Box<Write>) -> Self {
+        Self { get, write: Some(write), view: cluster.view }
     }
 
     pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
         let footprint = self.write.as_ref().and_then(|write| write.footprint());
-        let read = Read::partial(cx.around, self.get.clone(), footprint);
+        let read = Read::partial(cx.cluster, self.get.clone(), footprint);
         cx.run(read.map(|read| Op::Read(Box::new(read))), cx.half_time());
     }
 
@@ -43,7 +43,7 @@ impl ReadThenWrite {
             return self.read(cx);
         }
 
-        if let Err(error) = write.base_on(cx.around, result) {
+        if let Err(error) = write.base_on(cx.cluster, result) {
             return cx.respond(Err(error));
         }
         cx.reservation.set(OP_BYTES);

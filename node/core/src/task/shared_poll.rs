@@ -18,7 +18,7 @@ pub(super) fn tend(cx: &mut TaskContext<'_>, id: SharedPollId) {
 pub(super) fn on_result(cx: &mut TaskContext<'_>, id: SharedPollId, result: RequestResult) {
     // The poll counts the rows that it keeps.
     cx.reservation.set(0);
-    let outcome = cx.shared_polls.end_round(cx.around.now.instant, id, result).and_then(|(waiting, bytes)| {
+    let outcome = cx.shared_polls.end_round(cx.cluster.now.instant, id, result).and_then(|(waiting, bytes)| {
         let outcome = go_on(cx, id);
         cx.steps.extend(waiting.into_iter().map(|watch| TaskStep::Wake { watch, bytes, failure: None }));
         outcome
@@ -33,7 +33,7 @@ fn go_on(cx: &mut TaskContext<'_>, id: SharedPollId) -> Result<(), Option<Reques
         cx.client.account = payer;
     }
     cx.spend(0);
-    if let Some((round, deadline)) = cx.shared_polls.tend(cx.around, id, cx.id)? {
+    if let Some((round, deadline)) = cx.shared_polls.tend(cx.cluster, id, cx.id)? {
         cx.run(Ok(Op::Watch(Box::new(round))), deadline);
     }
     Ok(())

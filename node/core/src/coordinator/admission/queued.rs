@@ -68,24 +68,24 @@ impl<T> QueuedWork<T> {
 
 impl<T: Copy> Coordinator<T> {
     /// Does the waiting work of a tenant until the quantum ends.
-    pub(crate) fn resume(&mut self, around: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn resume(&mut self, cluster: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
         while let Some(step) = self.queued.steps.pop(tenant, &mut self.quantum) {
             let known_count = out.len();
             match step {
                 PendingStep::Start => {
                     if let Some(pending) = self.queued.calls.pop(tenant, &mut self.quantum) {
-                        self.start_late(around, pending, out);
+                        self.start_late(cluster, pending, out);
                     }
                 }
-                PendingStep::Wake { op, bytes } => self.wake_fairly(around, op, bytes, out),
+                PendingStep::Wake { op, bytes } => self.wake_fairly(cluster, op, bytes, out),
                 PendingStep::Response { arrived, request_id, response, reservation } => {
                     drop(reservation);
                     // The replica was not slow.
                     if let Some(sent) = self.in_flight.get_mut(&request_id) {
-                        sent.at = sent.at + around.now.instant.since(arrived);
+                        sent.at = sent.at + cluster.now.instant.since(arrived);
                     }
-                    if let Some(response) = self.defer(around.now.instant, request_id, *response) {
-                        self.apply_response(around, request_id, response, out);
+                    if let Some(response) = self.defer(cluster.now.instant, request_id, *response) {
+                        self.apply_response(cluster, request_id, response, out);
                     }
                 }
             }
@@ -95,17 +95,17 @@ impl<T: Copy> Coordinator<T> {
         }
         while let Some(turn) = self.queued.turns.pop(tenant, &mut self.quantum) {
             match turn {
-                Turn::Calls => self.start_queued(around, tenant, out),
-                Turn::Yielded(op) => self.wake_fairly(around, op, QUANTUM_BYTES, out),
+                Turn::Calls => self.start_queued(cluster, tenant, out),
+                Turn::Yielded(op) => self.wake_fairly(cluster, op, QUANTUM_BYTES, out),
             }
         }
-        self.start_queued(around, tenant, out);
-        self.start_waiting(around, out);
+        self.start_queued(cluster, tenant, out);
+        self.start_waiting(cluster, out);
     }
 
-    fn start_queued(&mut self, around: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
+    fn start_queued(&mut self, cluster: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
         while let Some(pending) = self.queued.calls.pop(tenant, &mut self.quantum) {
-            self.start_late(around, pending, out);
+            self.start_late(cluster, pending, out);
         }
     }
 
@@ -126,23 +126,23 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Refuses the waiting requests that have expired.
-    pub(crate) fn sweep_queued(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        let now = around.now.instant;
+    pub(crate) fn sweep_queued(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        let now = cluster.now.instant;
         if self.queued.sweep_at.is_some_and(|at| at <= now) {
             for (_, expired) in self.queued.calls.extract_if(|pending| pending.call.deadline <= now) {
-                self.start_late(around, expired, out);
+                self.start_late(cluster, expired, out);
             }
             self.queued.sweep_at = (self.queued.calls.len() > 0).then(|| now + SWEEP_EVERY);
         }
     }
 
     /// Wakes an operation that will work on `bytes`: now, or in a later quantum of its tenant.
-    pub(crate) fn wake_fairly(&mut self, around: ClusterView<'_>, op: OpId, bytes: usize, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn wake_fairly(&mut self, cluster: ClusterView<'_>, op: OpId, bytes: usize, out: &mut Vec<Effect<T>>) {
         let Some(entry) = self.ops.get(&op) else { return };
         let tenant = entry.reservation.account().tenant();
         if self.quantum.has_time() {
             self.quantum.spend(tenant, bytes);
-            self.step(around, op, out, Op::woken);
+            self.step(cluster, op, out, Op::woken);
         } else if matches!(&entry.op, Op::Scan(scan) if scan.is_yielding()) {
             self.queued.turns.push(tenant, Turn::Calls, &mut self.quantum);
             self.queued.turns.push(tenant, Turn::Yielded(op), &mut self.quantum);

@@ -24,7 +24,7 @@ impl Scene {
         let confirming = Confirming::new(place().keyspace, false, ClientResponse::Page(page));
         let call = self.call(Task::Confirming(Box::new(confirming)));
         let reply = ReplySlot::outside(9, &call.account);
-        self.run(|coordinator, around, out| coordinator.start_task(around, reply, call, out));
+        self.run(|coordinator, cluster, out| coordinator.start_task(cluster, reply, call, out));
     }
 }
 
@@ -45,7 +45,7 @@ fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
         for (request_id, _) in std::mem::take(&mut scene.requests) {
             reads_count += 1;
             let current = PeerResponse::Current { object: put(1).encode() };
-            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, current, out));
+            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, current, out));
             responses_count += usize::from(scene.response.take().map(Result::unwrap).is_some());
         }
         scene.resume();

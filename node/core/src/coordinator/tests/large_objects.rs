@@ -34,10 +34,10 @@ fn reads_of_a_large_object_count_with_its_size_and_hold_up_no_small_read() {
 #[test]
 fn waiting_reads_of_a_client_that_has_left_are_not_sent() {
     let mut scene = flood();
-    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |_| true));
     let state = scene.state(&put(1));
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, state.clone(), out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state.clone(), out));
     }
     assert_eq!(scene.requests, []);
 }
@@ -51,7 +51,7 @@ fn large_responses_wait_for_a_quantum() {
     let large = Operation::Put { value: Value::json("1".repeat(100_000)) };
     let state = scene.state(&bind(&large, &mint, &Object::default()).unwrap());
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, state.clone(), out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state.clone(), out));
     }
     scene.wait(9);
     assert!(scene.response.is_none());
@@ -76,7 +76,7 @@ fn small_responses_that_complete_the_reads_of_a_large_object_wait_for_a_quantum(
 
     scene.occupy_processor();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, PeerResponse::Same, out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, PeerResponse::Same, out));
     }
     for responses_count in 0..5 {
         assert_eq!(scene.trace.matches("response 9 got").count(), responses_count, "{}", scene.trace);

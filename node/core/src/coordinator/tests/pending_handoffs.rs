@@ -137,7 +137,7 @@ fn a_fallback_that_becomes_a_primary_during_a_write_gets_one_request() {
         let mut intent = old.intent().clone();
         intent.nodes.remove(&NodeId(primaries[2]));
         scene.rings = Rings::new(&[Layout::new(intent, old.stores().clone()), old], None).unwrap();
-        scene.run(|coordinator, around, out| coordinator.view_changed(around, out));
+        scene.run(|coordinator, cluster, out| coordinator.view_changed(cluster, out));
         for node in &primaries[1..] {
             scene.down(*node);
         }
@@ -270,9 +270,9 @@ fn a_write_with_a_short_deadline_does_not_expire_at_its_replica() {
     let mut scene = Scene::new();
     scene.deadline = Duration::from_millis(1);
     let call = scene.call(write(None).into());
-    scene.run(|coordinator, around, out| {
-        coordinator.start(around, 9, call, out);
-        assert_eq!(coordinator.poll_request().unwrap().deadline, around.now.instant + Duration::from_secs(1));
+    scene.run(|coordinator, cluster, out| {
+        coordinator.start(cluster, 9, call, out);
+        assert_eq!(coordinator.poll_request().unwrap().deadline, cluster.now.instant + Duration::from_secs(1));
     });
 }
 

@@ -97,14 +97,14 @@ impl Cluster {
         (self.moved_bytes, self.rounds_count) = (0, 0);
         loop {
             let mut requests = Vec::new();
-            self.scene.run(|coordinator, around, out| {
+            self.scene.run(|coordinator, view, out| {
                 if let Some(call) = call.take() {
-                    coordinator.start(around, 9, call, out);
+                    coordinator.start(view, 9, call, out);
                 }
                 for (id, response) in responses.drain(..) {
-                    coordinator.on_response(around, id, response, out);
+                    coordinator.on_response(view, id, response, out);
                 }
-                coordinator.tick(around, out);
+                coordinator.tick(view, out);
                 requests.extend(std::iter::from_fn(|| coordinator.poll_request()));
             });
             requests.retain(|sent| Some(sent.to.0) != self.silent);
@@ -339,7 +339,7 @@ fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
         }
         let (read, _) = scene.requests.pop().unwrap();
         let current = PeerResponse::Current { object: state(3, 1).shown().encode() };
-        scene.run(|coordinator, around, out| coordinator.on_response(around, read, current, out));
+        scene.run(|coordinator, view, out| coordinator.on_response(view, read, current, out));
         assert!(
             scene.trace.ends_with(&format!("propose\nresponse 9 {count} rows, complete true\n")),
             "{}",

@@ -44,8 +44,8 @@ fn a_page_of_keys_ends_when_it_has_examined_many_bytes() {
     let large = bind(&large, &mint, &Object::default()).unwrap().encode();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
         let rows = (0..20).map(|key| ("c".into(), vec![key].into(), large.clone())).collect();
-        scene.run(|coordinator, around, out| {
-            coordinator.on_response(around, request_id, PeerResponse::Rows { rows, finished: false }, out)
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, PeerResponse::Rows { rows, finished: false }, out)
         });
     }
     assert!(scene.trace.ends_with("response 9 8 rows, complete true\n"), "{}", scene.trace);
@@ -59,8 +59,8 @@ fn the_names_of_deleted_rows_count_as_examined_bytes() {
     let deleted = Object::of_context(put(1).context().clone()).encode();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
         let rows = (0..19_000).map(|key| ("c".into(), format!("{key:0500}").into(), deleted.clone())).collect();
-        scene.run(|coordinator, around, out| {
-            coordinator.on_response(around, request_id, PeerResponse::Rows { rows, finished: false }, out)
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, PeerResponse::Rows { rows, finished: false }, out)
         });
     }
     assert!(scene.trace.ends_with("response 9 0 rows, complete true\n"), "{}", scene.trace);
@@ -78,7 +78,7 @@ fn a_page_ends_when_it_has_merged_heavy_rows() {
         scene.start(keys(1_000));
         for ((request_id, _), rows) in std::mem::take(&mut scene.requests).into_iter().zip([rows.clone(), other_rows]) {
             let response = PeerResponse::Rows { rows, finished: true };
-            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, response, out));
+            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, response, out));
         }
         assert!(scene.trace.ends_with(&format!("response 9 {expected} rows, complete true\n")), "{}", scene.trace);
     }
@@ -115,7 +115,7 @@ fn a_small_page_passes_many_deleted_rows_in_few_requests() {
         };
         let rows = || PeerResponse::Rows { rows: (shown..shown + rows_max).map(row).collect(), finished: false };
         for (request_id, _) in std::mem::take(&mut scene.requests) {
-            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, rows(), out));
+            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
         }
         (shown, rounds) = (shown + rows_max, rounds + 1);
     }
@@ -133,8 +133,8 @@ fn a_page_of_a_partition_ends_when_many_rows_lack_its_prefix() {
     let live = put(1).encode();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
         let rows = (0..30_000).map(|key| ("c".into(), format!("{key:05}").into(), live.clone())).collect();
-        scene.run(|coordinator, around, out| {
-            coordinator.on_response(around, request_id, PeerResponse::Rows { rows, finished: false }, out)
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, PeerResponse::Rows { rows, finished: false }, out)
         });
     }
     assert!(scene.trace.ends_with("response 9 0 rows, complete true\n"), "{}", scene.trace);
@@ -149,7 +149,7 @@ fn a_page_names_a_row_that_is_too_large_and_has_the_rows_before_it() {
     let too_large = PeerResponse::TooLarge { key: "k".into(), bytes: u32::MAX, collection: "c".into() };
     let responses = [too_large, PeerResponse::Rows { rows, finished: true }];
     for ((request_id, _), response) in std::mem::take(&mut scene.requests).into_iter().zip(responses) {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, response, out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, response, out));
     }
     assert!(scene.trace.ends_with("response 9 1 rows, without b\"k\"\n"), "{}", scene.trace);
 }

@@ -72,7 +72,7 @@ impl Scene {
         for _ in 0..20 {
             for id in self.watches.open.keys().copied().collect::<Vec<_>>() {
                 if let Some(response) = self.watches.respond(id) {
-                    self.run(|coordinator, around, out| coordinator.on_response(around, id, response, out));
+                    self.run(|coordinator, cluster, out| coordinator.on_response(cluster, id, response, out));
                 }
             }
             self.wait(5);
@@ -173,14 +173,14 @@ fn the_poll_of_two_subjects_counts_for_neither_and_ends_after_its_last_watch() {
         let place = Place { key: Bytes::new(), ..place() };
         let watch = DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor: cursor.clone(), partition: None });
         let call = Call { account: scene.coordinator.budget.account(user), ..scene.call(watch) };
-        scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+        scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
         scene.exchange();
     }
     let payers: Vec<_> = scene.watches.open.values().filter_map(|open| open.1).collect();
     assert_eq!(payers, [[Tenant::from(""); 3], [payers[3]; 3]].concat());
     assert!(payers[3].credential == users[0].credential && !users.contains(&payers[3]));
 
-    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |caller| caller == 9));
+    scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |caller| caller == 9));
     scene.wait(5_000);
     assert_eq!((scene.watches.open.len(), scene.coordinator.budget.held()), (0, 0));
 }
@@ -230,7 +230,7 @@ fn a_change_of_the_view_leaves_no_earlier_request_at_a_replica() {
     let earlier: Vec<_> = scene.watches.open.keys().copied().collect();
     assert!(!earlier.is_empty());
 
-    scene.run(|coordinator, around, out| coordinator.view_changed(ClusterView { view: ViewId(1), ..around }, out));
+    scene.run(|coordinator, cluster, out| coordinator.view_changed(ClusterView { view: ViewId(1), ..cluster }, out));
     assert!(earlier.iter().all(|id| !scene.watches.open.contains_key(id)), "{}", scene.trace);
 }
 
@@ -238,12 +238,12 @@ fn a_change_of_the_view_leaves_no_earlier_request_at_a_replica() {
 fn refusals_from_before_a_change_of_the_view_end_no_watch() {
     let (mut scene, _) = Scene::watched(1);
     let earlier = std::mem::take(&mut scene.watches.open);
-    scene.run(|coordinator, around, out| {
-        let around = ClusterView { view: ViewId(1), ..around };
-        coordinator.view_changed(around, out);
-        coordinator.tick(around, out);
+    scene.run(|coordinator, cluster, out| {
+        let cluster = ClusterView { view: ViewId(1), ..cluster };
+        coordinator.view_changed(cluster, out);
+        coordinator.tick(cluster, out);
         for id in earlier.into_keys() {
-            coordinator.on_response(around, id, PeerResponse::Refused(Refusal::UnknownView), out);
+            coordinator.on_response(cluster, id, PeerResponse::Refused(Refusal::UnknownView), out);
         }
     });
     assert_eq!((scene.watches.open.len(), scene.watches.results), (3, Vec::new()));
@@ -275,9 +275,9 @@ fn watches_that_have_ended_leave_no_more_polls_than_their_quota() {
             let cursor = Some(shoal_protocol::codec::encode(&(1, place.row_hash(), &marks)).freeze());
             let watch = DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor, partition: None });
             let call = Call { account: account.clone(), ..scene.call(watch) };
-            scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+            scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
             assert_eq!(scene.exchange(), []);
-            scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |caller| caller == 9));
+            scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |caller| caller == 9));
         }
         assert_eq!(scene.watches.open.len(), 2 * 3);
         scene.wait(5_000);
@@ -291,7 +291,7 @@ fn an_idle_poll_is_renewed_less_and_less_often_until_the_replicas_take_many_writ
         let (keys, collections) = Default::default();
         let idle = WatchResponse::Changed { keys, through: mark(lsn), is_gap: false, collections, has_more: true };
         for id in std::mem::take(&mut scene.watches.open).into_keys() {
-            scene.run(|c, around, out| c.on_response(around, id, PeerResponse::Watch(idle.clone()), out));
+            scene.run(|c, cluster, out| c.on_response(cluster, id, PeerResponse::Watch(idle.clone()), out));
         }
         let Some((.., WatchRequest::Changes { wait_ms, .. })) = scene.watches.open.values().next() else { panic!() };
         wait_ms / 1_000

@@ -27,7 +27,7 @@ impl Scene {
     pub(super) fn resume(&mut self) {
         let tenant = self.coordinator.budget.account(self.tenant).tenant();
         self.coordinator.quantum.begin(crate::admission::QUANTUM_BYTES);
-        self.run(|c, around, out| c.resume(around, tenant, out));
+        self.run(|c, cluster, out| c.resume(cluster, tenant, out));
     }
 
     /// Grants quanta until every waiting request has started.
@@ -86,7 +86,7 @@ fn a_small_client_gets_a_page_of_any_rows_while_another_one_holds_the_budget() {
         let row = |(key, length)| ("c".into(), vec![key].into(), value(length).encode());
         let page = PeerResponse::Rows { rows: (0..).zip(lengths).map(row).collect(), finished: true };
         for (request_id, _) in std::mem::take(&mut scene.requests) {
-            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, page.clone(), out));
+            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, page.clone(), out));
         }
         assert!(scene.trace.ends_with(&format!("response 9 {rows_count} rows, complete true\n")), "{}", scene.trace);
     }
@@ -139,7 +139,7 @@ fn small_removals_count_with_the_context_that_they_have_read() {
         }));
         while let Some((request_id, _)) = scene.requests.pop().filter(|_| !scene.trace.ends_with("actors\n")) {
             let state = scene.state(&object);
-            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, state, out));
+            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state, out));
         }
         refusals.push(scene.refusal());
     }
@@ -158,7 +158,7 @@ fn scans_wait_for_capacity_and_the_client_that_holds_least_comes_first() {
     assert_eq!(scene.trace.matches("request 1 scan").count(), 2);
     let first: Vec<RequestId> = scene.requests.iter().take(2).map(|(request_id, _)| *request_id).collect();
     for request_id in first {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, rows(), out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
     }
     assert_eq!(scene.trace.matches("request 1 scan").count(), 3, "bob's has begun");
     scene.wait(1_000);
@@ -187,7 +187,7 @@ fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
     assert!((1..=reserved).contains(&scene.held()), "{} bytes of {reserved}", scene.held());
 
     for (request_id, _) in scene.requests.clone() {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, rows(), out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
     }
     assert_eq!(scene.held(), 0);
 }
@@ -216,7 +216,7 @@ fn a_batch_reads_no_more_than_a_response_carries() {
     scene.start_batch(vec![get(Some(1)); 8]);
     for request_id in scene.requests.clone() {
         let shown = scene.state(&large);
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id.0, shown, out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id.0, shown, out));
     }
     let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("no batch") };
     let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map_or("", RequestError::code)).collect();
@@ -276,7 +276,7 @@ fn a_batch_whose_response_is_full_starts_no_more_reads_and_all_its_writes() {
     let first = std::mem::take(&mut scene.requests);
     for (request_id, _) in &first {
         let shown = scene.state(&large);
-        scene.run(|coordinator, around, out| coordinator.on_response(around, *request_id, shown, out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, *request_id, shown, out));
     }
     scene.trace.clear();
     scene.start_all();
@@ -344,7 +344,7 @@ fn the_write_of_a_client_that_left_counts_with_its_content() {
     let BatchItem::Write(mut write) = write(None) else { unreachable!("made as a write") };
     write.delta = value(100_000).encode();
     scene.start(DataRequest::Write(write));
-    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |_| true));
     assert!(scene.held() > 100_000, "{}", scene.trace);
 }
 
@@ -354,7 +354,7 @@ fn a_write_that_goes_on_after_its_deadline_counts_with_its_content() {
     let BatchItem::Write(mut write) = write(None) else { unreachable!("made as a write") };
     write.delta = value(100_000).encode();
     let call = Call { deadline: scene.now.instant + Duration::from_millis(1), ..scene.call(DataRequest::Write(write)) };
-    scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+    scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
 
     scene.wait(1);
     assert_eq!(scene.refusal(), "unknown");
@@ -379,7 +379,7 @@ fn completed_writes_do_not_pile_up_for_a_slow_replica_and_become_pending_handoff
 
     // The replica responds again, and gets only the writes that were kept.
     while let Some((request_id, _)) = scene.requests.pop() {
-        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, applied(), out));
+        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, applied(), out));
     }
     assert_eq!(scene.trace.matches("request 2 apply").count(), kept_count);
 }

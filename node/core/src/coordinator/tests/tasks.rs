@@ -93,7 +93,7 @@ fn the_weak_delete_of_a_moderator_is_checked_at_one_replica() {
         let delete = client::Operate { context: Some(seen(&scene, &first)), ..operate(Operation::Delete, Some(1)) };
         let rights = Rights::of(&["delete:app".parse().unwrap()]);
         let call = Call { rights, ..scene.call(DataRequest::Operate(delete)) };
-        scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+        scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
         scene.respond(1, scene.state(held));
         assert_eq!(outcome(&scene), expected, "{}", scene.trace);
     }

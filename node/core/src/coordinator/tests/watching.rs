@@ -168,7 +168,7 @@ fn the_open_requests_of_a_watch_are_cancelled_when_its_client_leaves() {
     assert_eq!(expected.len(), 3);
 
     scene.trace.clear();
-    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |_| true));
     assert_eq!(scene.trace.lines().collect::<Vec<_>>(), expected);
 }
 
@@ -265,7 +265,7 @@ fn the_waiting_requests_of_watches_that_have_ended_are_not_sent() {
     }
     assert!(scene.coordinator.flow.next_deadline().is_some(), "a request waits");
 
-    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |_| true));
     scene.wait(100);
     assert_eq!(scene.coordinator.flow.next_deadline(), None);
 }

@@ -14,12 +14,12 @@ use crate::quorum::{ClusterView, OpContext, Step, validate};
 impl Read {
     /// Creates the read before a write with this footprint. It responds with an excerpt, or with the whole object.
     pub(crate) fn partial(
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         get: Get,
         footprint: Option<Footprint>,
     ) -> Result<Self, RequestError> {
-        validate::merges(validate::keyspace(around, get.place.keyspace)?)?;
-        Ok(Self { footprint, ..Self::new(around, get)? })
+        validate::merges(validate::keyspace(cluster, get.place.keyspace)?)?;
+        Ok(Self { footprint, ..Self::new(cluster, get)? })
     }
 
     /// Returns whether the excerpts of a quorum can be the response.

@@ -23,7 +23,7 @@ impl Read {
         if self.conflict.is_lww() {
             merged.prune_lww();
         }
-        let digest = merged.digest(cx.around.digest_key, &self.place);
+        let digest = merged.digest(cx.cluster.digest_key, &self.place);
 
         for (node, shown) in self.replies.iter_mut() {
             if *shown != digest {

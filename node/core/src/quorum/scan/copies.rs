@@ -99,7 +99,7 @@ impl Examiner<'_, '_> {
             _ => return Verdict::Read(None),
         };
 
-        let wall = self.cx.around.now.wall;
+        let wall = self.cx.cluster.now.wall;
         let is_match = |copy: &Bytes| matches!(self.object(&copies.position, copy, wall), Verdict::Match(..));
         if Rule::OneFieldAtReplicas.is_broken() && !copies.contents().filter_map(Content::object).any(is_match) {
             return Verdict::Filtered;
@@ -118,14 +118,14 @@ impl Examiner<'_, '_> {
     /// Examines a row as a read has shown it.
     pub(super) fn read(&mut self, named_at: &Position, got: Got) -> Verdict {
         // In a consistent keyspace, the proposer has decided what has expired.
-        let wall = if self.selection.has_votes() { WallTime(0) } else { self.cx.around.now.wall };
+        let wall = if self.selection.has_votes() { WallTime(0) } else { self.cx.cluster.now.wall };
         self.object(named_at, &got.object, wall)
     }
 
     /// Returns whether each replica has sent the same object or its summary.
     fn is_one_object(&self, copies: &RowCopies) -> bool {
         let Some(object) = copies.contents().find_map(Content::object) else { return false };
-        let digest = || Digest::of_encoded(self.cx.around.digest_key, &self.selection.place(&copies.position), object);
+        let digest = || Digest::of_encoded(self.cx.cluster.digest_key, &self.selection.place(&copies.position), object);
         copies.shown.iter().all(|(_, content)| match content {
             Some(Content::Object(other)) => other == object,
             Some(Content::Summary(summary)) => summary.digest == digest(),
@@ -134,7 +134,7 @@ impl Examiner<'_, '_> {
     }
 
     fn is_deleted(&self, content: &Content) -> bool {
-        let (conflict, wall) = (self.selection.info.spec.conflict(), self.cx.around.now.wall);
+        let (conflict, wall) = (self.selection.info.spec.conflict(), self.cx.cluster.now.wall);
         match content {
             Content::Object(object) => Object::is_absent_in(object, conflict, wall).unwrap_or(true),
             Content::Summary(summary) => !summary.may_be_live,
@@ -192,7 +192,7 @@ impl Examiner<'_, '_> {
             merged.prune_lww();
         }
 
-        let horizon = self.cx.around.calendar.horizon;
+        let horizon = self.cx.cluster.calendar.horizon;
         for (node, held) in shown
             .iter()
             .filter(|(_, held)| *held != merged && !merged.is_purged_by(held, self.selection.info.id, horizon))

@@ -60,36 +60,36 @@ impl Feed {
 }
 
 impl Feeds {
-    pub(super) fn new(around: ClusterView<'_>, selection: &Selection, plan: &QueryPlan, list: List) -> Self {
+    pub(super) fn new(cluster: ClusterView<'_>, selection: &Selection, plan: &QueryPlan, list: List) -> Self {
         let tally = selection.pinned.clone().unwrap_or_else(|| Tally::new(Vec::new()));
         let (candidates, feeds) = (Vec::new(), SortedMap::new());
         let mut feeds = Self { list, tally, candidates, feeds, lacks_index: false, taken_count: 0, taken_bytes: 0 };
-        feeds.add_layouts(around, selection, plan);
+        feeds.add_layouts(cluster, selection, plan);
         feeds
     }
 
     /// Adds the quorums of all active layouts, and their replicas as candidates.
-    pub(super) fn add_layouts(&mut self, around: ClusterView<'_>, selection: &Selection, plan: &QueryPlan) {
+    pub(super) fn add_layouts(&mut self, cluster: ClusterView<'_>, selection: &Selection, plan: &QueryPlan) {
         let breaks = |rule: Rule| plan.index.is_some() && rule.is_broken();
         let r = if breaks(Rule::QuorumNamesKeys) { Some(1) } else { selection.scan.r };
         // A layout that is newer than the request can have fewer replicas than `r`.
         let needed = |numbers: Numbers| r.map_or(numbers.r, |r| r.min(numbers.n));
-        if let Ok((tally, _)) = validate::quorum(around.rings, self.list.partition, None, needed) {
+        if let Ok((tally, _)) = validate::quorum(cluster.rings, self.list.partition, None, needed) {
             self.tally.add_quorums(tally);
         }
 
-        let mut owners = around.rings.owners(self.list.partition);
-        owners.retain(|node| !around.is_catching_up(*node) || breaks(Rule::CaughtUpNamesKeys));
-        around.sort_by_preference(&mut owners);
+        let mut owners = cluster.rings.owners(self.list.partition);
+        owners.retain(|node| !cluster.is_catching_up(*node) || breaks(Rule::CaughtUpNamesKeys));
+        cluster.sort_by_preference(&mut owners);
         owners.retain(|node| !self.candidates.contains(node) && !self.feeds.contains_key(node));
         self.candidates.extend(owners);
     }
 
     /// Adds feeds until they are a quorum. Returns false if too few replicas are left.
-    pub(super) fn recruit(&mut self, around: ClusterView<'_>) -> bool {
-        self.feeds.retain(|node, feed| feed.is_ready() || around.alive.contains(node));
+    pub(super) fn recruit(&mut self, cluster: ClusterView<'_>) -> bool {
+        self.feeds.retain(|node, feed| feed.is_ready() || cluster.alive.contains(node));
         while self.is_short(|_| true) {
-            if !self.add_feed(around, |_| true) {
+            if !self.add_feed(cluster, |_| true) {
                 return false;
             }
         }
@@ -97,9 +97,9 @@ impl Feeds {
     }
 
     /// Reads one more replica, if a quorum needs it beside the feeds that count.
-    pub(super) fn add_feed(&mut self, around: ClusterView<'_>, counts: fn(&Feed) -> bool) -> bool {
+    pub(super) fn add_feed(&mut self, cluster: ClusterView<'_>, counts: fn(&Feed) -> bool) -> bool {
         let is_coming = |node: &NodeId| self.feeds.get(node).is_some_and(counts);
-        let helps = |node: &NodeId| around.alive.contains(node) && self.tally.lacks(*node, is_coming);
+        let helps = |node: &NodeId| cluster.alive.contains(node) && self.tally.lacks(*node, is_coming);
         let Some(next) = self.candidates.iter().position(helps) else { return false };
         self.feeds.insert(self.candidates.remove(next), Feed::default());
         true

@@ -73,11 +73,11 @@ impl Results {
     }
 
     /// Returns the rows up to `frontier`, their count and their cursor. Without a frontier, all rows were examined.
-    pub(super) fn into_page(self, around: ClusterView<'_>, selection: &Selection, frontier: Option<Position>) -> Page {
+    pub(super) fn into_page(self, cluster: ClusterView<'_>, selection: &Selection, frontier: Option<Position>) -> Page {
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
         let row = |(position, object): (Position, Bytes)| {
-            let seal = || EncodedContext::seal_of(around.context_keys, &selection.place(&position), &object).ok();
+            let seal = || EncodedContext::seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
             let context = selection.scan.values.then(seal).flatten();
             Row { collection: position.entry.collection, key: position.entry.key, object, context }
         };

@@ -56,9 +56,9 @@ pub(super) enum IndexObstacle {
 }
 
 impl Selection {
-    pub(super) fn new(around: ClusterView<'_>, find: Find, pinned: Option<Vec<NodeId>>) -> Result<Self, RequestError> {
+    pub(super) fn new(cluster: ClusterView<'_>, find: Find, pinned: Option<Vec<NodeId>>) -> Result<Self, RequestError> {
         let Find { mut scan, mut query, count: is_count } = find;
-        let info = validate::keyspace(around, scan.keyspace)?.clone();
+        let info = validate::keyspace(cluster, scan.keyspace)?.clone();
         query.check()?;
         if scan.limit == 0 {
             return Err(bad("the limit of a scan must be at least 1"));
@@ -99,8 +99,8 @@ impl Selection {
             ScanScope::Keyspace => (0..PARTITIONS_COUNT, unnamed),
         };
         let first = Partition { class: info.spec.class, index: partitions.start };
-        validate::quorum(around.rings, first, scan.r, |numbers| numbers.r)?;
-        let pinned = pinned.map(|pinned| backup::all_of(around, first, &pinned)).transpose()?;
+        validate::quorum(cluster.rings, first, scan.r, |numbers| numbers.r)?;
+        let pinned = pinned.map(|pinned| backup::all_of(cluster, first, &pinned)).transpose()?;
 
         if collection.is_none() && query.order.as_ref().is_some_and(FieldPath::is_key) {
             let reason = "keys are sorted only within a collection; name one, or leave the order out";

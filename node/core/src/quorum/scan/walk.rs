@@ -88,7 +88,7 @@ pub(super) enum Next {
 }
 
 impl ListWalk {
-    pub(super) fn new(around: ClusterView<'_>, plan: QueryPlan) -> Self {
+    pub(super) fn new(cluster: ClusterView<'_>, plan: QueryPlan) -> Self {
         let (lists, agenda, requests, progress) = Default::default();
         Self {
             plan,
@@ -99,7 +99,7 @@ impl ListWalk {
             hedge_at: None,
             retry_at: None,
             behind: BTreeSet::new(),
-            horizon: around.calendar.horizon,
+            horizon: cluster.calendar.horizon,
         }
     }
 
@@ -107,10 +107,10 @@ impl ListWalk {
     pub(super) fn next(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: usize) -> Next {
         if self.lists.is_empty() {
             let lists = self.plan.lists(selection).into_iter();
-            self.lists = lists.map(|list| Feeds::new(cx.around, selection, &self.plan, list)).collect();
+            self.lists = lists.map(|list| Feeds::new(cx.cluster, selection, &self.plan, list)).collect();
             self.agenda.changed.extend(0..self.lists.len());
         }
-        if let Err(failure) = self.find_heads(cx.around) {
+        if let Err(failure) = self.find_heads(cx.cluster) {
             return failure;
         }
         if !self.agenda.blocked.is_empty() {
@@ -136,10 +136,10 @@ impl ListWalk {
         Next::End
     }
 
-    fn find_heads(&mut self, around: ClusterView<'_>) -> Result<(), Next> {
+    fn find_heads(&mut self, cluster: ClusterView<'_>) -> Result<(), Next> {
         while let Some(at) = self.agenda.changed.pop() {
             let list = &mut self.lists[at];
-            if !list.recruit(around) {
+            if !list.recruit(cluster) {
                 self.progress.shortage = Some(list.reach(|_| true));
                 return Err(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
             }
@@ -178,21 +178,21 @@ impl ListWalk {
 
     /// Asks for more rows where a feed is empty or, among several lists, runs low.
     fn refill(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: usize) {
-        self.hedge_at.get_or_insert(cx.around.now.instant + HEDGE_DELAY);
+        self.hedge_at.get_or_insert(cx.cluster.now.instant + HEDGE_DELAY);
         let reads_ahead = self.lists.len() > 1;
         for at in std::mem::take(&mut self.agenda.drained) {
             let portion = self.portion(cx, &self.lists[at], wanted);
             let Feeds { list, feeds, .. } = &mut self.lists[at];
-            let sender = feeds.keys().copied().find(|node| *node != cx.around.me);
+            let sender = feeds.keys().copied().find(|node| *node != cx.cluster.me);
             for (node, feed) in feeds.iter_mut() {
                 let low_count = if reads_ahead { feed.received_count / 2 } else { 0 };
-                if feed.state != FeedState::Idle || feed.rows.len() > low_count || !cx.around.alive.contains(node) {
+                if feed.state != FeedState::Idle || feed.rows.len() > low_count || !cx.cluster.alive.contains(node) {
                     continue;
                 }
                 let after = feed.rows.back().map(|(position, _)| position).or(self.progress.passed.as_ref());
                 feed.state = FeedState::Waiting(cx.next_request_id());
                 self.requests.insert(cx.next_request_id(), (at, *node));
-                let portion = Portion { is_second_copy: *node != cx.around.me && Some(*node) != sender, ..portion };
+                let portion = Portion { is_second_copy: *node != cx.cluster.me && Some(*node) != sender, ..portion };
                 cx.send_request(*node, self.plan.request(selection, *list, after, portion));
             }
         }
@@ -207,7 +207,7 @@ impl ListWalk {
         Portion {
             rows_max: u32::try_from(rows.min(wanted).min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(bytes.min(pool)).unwrap_or(u32::MAX),
-            wall: cx.around.now.wall,
+            wall: cx.cluster.now.wall,
             is_second_copy: false,
         }
     }
@@ -238,7 +238,7 @@ impl ListWalk {
 
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             feed.state = FeedState::Behind;
-            self.retry_at.get_or_insert(cx.around.now.instant + VIEW_RETRY);
+            self.retry_at.get_or_insert(cx.cluster.now.instant + VIEW_RETRY);
             if self.behind.insert(node) {
                 cx.exchange_metadata(node);
             }
@@ -262,8 +262,8 @@ impl ListWalk {
     }
 
     /// Repeats the requests that were refused because of a differing view, and reads further replicas if some are slow.
-    pub(super) fn woken(&mut self, around: ClusterView<'_>) {
-        let now = around.now.instant;
+    pub(super) fn woken(&mut self, cluster: ClusterView<'_>) {
+        let now = cluster.now.instant;
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.behind.clear();
             let feeds = self.lists.iter_mut().flat_map(|list| list.feeds.values_mut());
@@ -273,17 +273,17 @@ impl ListWalk {
         }
         if self.hedge_at.take_if(|at| *at <= now).is_some() {
             for at in &self.agenda.blocked {
-                self.lists[*at].add_feed(around, Feed::is_ready);
+                self.lists[*at].add_feed(cluster, Feed::is_ready);
             }
         }
         self.agenda.changed.extend(&self.agenda.blocked);
     }
 
     /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet are read again.
-    pub(super) fn view_changed(&mut self, around: ClusterView<'_>, selection: &Selection) {
-        let is_outdated = std::mem::replace(&mut self.horizon, around.calendar.horizon) != self.horizon;
+    pub(super) fn view_changed(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
+        let is_outdated = std::mem::replace(&mut self.horizon, cluster.calendar.horizon) != self.horizon;
         for list in &mut self.lists {
-            list.add_layouts(around, selection, &self.plan);
+            list.add_layouts(cluster, selection, &self.plan);
             if is_outdated {
                 for feed in list.feeds.values_mut() {
                     *feed = Feed::default();

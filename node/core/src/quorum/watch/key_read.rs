@@ -52,7 +52,7 @@ impl KeyRead {
         if !reporters.is_empty() {
             tally.add_quorums(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
         }
-        let source = owners.contains(&cx.around.me).then_some(cx.around.me);
+        let source = owners.contains(&cx.cluster.me).then_some(cx.cluster.me);
         let (objects, missing) = Default::default();
         let read = Self { place, reporters, tally, objects, missing, source, object_bytes: 0 };
         for node in owners {
@@ -72,7 +72,7 @@ impl KeyRead {
 
         if !self.objects.contains_key(&digest) {
             let is_same = |known: &Bytes| {
-                known.len() == bytes as usize && Digest::of_encoded(cx.around.digest_key, &self.place, known) == digest
+                known.len() == bytes as usize && Digest::of_encoded(cx.cluster.digest_key, &self.place, known) == digest
             };
             self.objects.extend(object.or_else(|| known.filter(is_same)).map(|object| (digest, object)));
         }

@@ -109,7 +109,7 @@ impl ChangePoll {
             PollStage::Unstarted => return self.start(cx),
             PollStage::Gathering => return self.read(cx),
             PollStage::Reading => return self.hedge(cx),
-            PollStage::Probing if self.needs(cx.around, |node| self.probed.contains(node)).is_ok() => {
+            PollStage::Probing if self.needs(cx.cluster, |node| self.probed.contains(node)).is_ok() => {
                 self.stage = PollStage::Probed;
             }
             PollStage::Probing | PollStage::Probed | PollStage::Waiting => {}
@@ -160,7 +160,7 @@ impl ChangePoll {
     /// Continues without `node`, which cannot be reached. Replicas that have come back meanwhile take its place.
     pub(super) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         if self.stage == PollStage::Waiting && self.kind == PollKind::Round {
-            for other in cx.around.readable_replicas(self.watched.partition) {
+            for other in cx.cluster.readable_replicas(self.watched.partition) {
                 if other != node && !self.waiting.contains_key(&other) {
                     self.ask(cx, other);
                 }
@@ -172,7 +172,7 @@ impl ChangePoll {
     /// Responds with the rows read so far. Fails if keys have changed, and none could be read.
     pub(super) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
         let is_told = |node: &NodeId| self.kind != PollKind::Beginning || self.told.contains_key(node);
-        match self.needs(cx.around, is_told).and_then(|()| self.reading.check_progress()) {
+        match self.needs(cx.cluster, is_told).and_then(|()| self.reading.check_progress()) {
             Ok(()) => self.finish(cx),
             Err(error) => Step::Respond(Err(error)),
         }
@@ -197,12 +197,12 @@ impl ChangePoll {
     }
 
     /// Returns whether a poll that has come to `marks` has read every write that was acknowledged before the probe.
-    pub(super) fn is_read_by(&self, around: ClusterView<'_>, marks: &Marks) -> bool {
+    pub(super) fn is_read_by(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
         let is_read = |node: &NodeId| {
             let last = self.changed.values().filter_map(|reporters| reporters.get(node)).max();
             self.probed.contains(node) && last <= marks.get(node).map(|seen| &seen.through.lsn)
         };
-        self.needs(around, is_read).is_ok()
+        self.needs(cluster, is_read).is_ok()
     }
 
     /// Ends the probe: reads the changes that it has found, or waits for some.
@@ -220,11 +220,11 @@ impl ChangePoll {
 
     /// Asks every replica for its changes.
     fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
-        let owners = cx.around.readable_replicas(self.watched.partition);
-        if let Err(error) = self.needs(cx.around, |node| owners.contains(node)) {
+        let owners = cx.cluster.readable_replicas(self.watched.partition);
+        if let Err(error) = self.needs(cx.cluster, |node| owners.contains(node)) {
             return Step::Respond(Err(error));
         }
-        if self.kind == PollKind::Own && !self.watched.leads_on(cx.around, &self.seen) {
+        if self.kind == PollKind::Own && !self.watched.leads_on(cx.cluster, &self.seen) {
             return cursor_is_lost();
         }
         self.first_request = cx.next_request_id();
@@ -238,7 +238,7 @@ impl ChangePoll {
     /// Asks `node` for the changes after its mark.
     fn ask(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
         let reserve = if self.kind == PollKind::Round { READ_WITHIN } else { transit(cx) };
-        let wait = cx.deadline.since(cx.around.now.instant).saturating_sub(reserve);
+        let wait = cx.deadline.since(cx.cluster.now.instant).saturating_sub(reserve);
         let (id, is_probe) = (cx.next_request_id(), self.is_probing());
         let wait_ms = if is_probe { 0 } else { u32::try_from(wait.as_millis()).unwrap_or(u32::MAX) };
 
@@ -276,7 +276,7 @@ impl ChangePoll {
             PollKind::Round if earlier.is_some() => return cursor_is_lost(),
             PollKind::Round => self.gather(cx, GATHER),
             // A change may be missing, because too few replicas are left that were followed without a gap.
-            PollKind::Own if !self.watched.leads_on(cx.around, &self.told) => return cursor_is_lost(),
+            PollKind::Own if !self.watched.leads_on(cx.cluster, &self.told) => return cursor_is_lost(),
             // A replica is asked again after its first gap only: a damaged feed would report gaps for ever.
             PollKind::Own if earlier.is_some_and(|seen| !seen.is_whole) => return self.go_alone(cx),
             PollKind::Own => self.ask(cx, from),
@@ -308,7 +308,7 @@ impl ChangePoll {
             PollStage::Unstarted | PollStage::Probed => return Step::Pending,
             PollStage::Reading => return self.reading.lose(cx, node),
             PollStage::Gathering => Ok(()),
-            PollStage::Probing | PollStage::Waiting => self.needs(cx.around, counts),
+            PollStage::Probing | PollStage::Waiting => self.needs(cx.cluster, counts),
         };
         checked.map_or_else(|error| Step::Respond(Err(error)), |()| self.advance(cx))
     }
@@ -318,15 +318,15 @@ impl ChangePoll {
         if self.is_probing() {
             if self.waiting.is_empty() {
                 self.stage = PollStage::Probed;
-            } else if self.needs(cx.around, |node| self.probed.contains(node)).is_ok() {
-                cx.wake_at(cx.around.now.instant + transit(cx));
+            } else if self.needs(cx.cluster, |node| self.probed.contains(node)).is_ok() {
+                cx.wake_at(cx.cluster.now.instant + transit(cx));
             }
             return Step::Pending;
         }
         if self.waiting.is_empty() {
             return self.read(cx);
         }
-        let has_begun = || self.needs(cx.around, |node| self.told.contains_key(node)).is_ok();
+        let has_begun = || self.needs(cx.cluster, |node| self.told.contains_key(node)).is_ok();
         if !self.changed.is_empty() || (self.kind == PollKind::Beginning && has_begun()) {
             self.gather(cx, GATHER);
         }
@@ -335,7 +335,7 @@ impl ChangePoll {
 
     fn gather(&mut self, cx: &mut OpContext<'_>, time: Duration) {
         if std::mem::replace(&mut self.stage, PollStage::Gathering) != PollStage::Gathering {
-            cx.wake_at(cx.around.now.instant + time);
+            cx.wake_at(cx.cluster.now.instant + time);
         }
     }
 
@@ -344,8 +344,8 @@ impl ChangePoll {
     }
 
     /// Checks that the replicas that satisfy `counts` are a quorum.
-    fn needs(&self, around: ClusterView<'_>, counts: impl Fn(&NodeId) -> bool) -> Result<(), RequestError> {
-        let (replied, needed) = self.watched.quorum(around, self.kind == PollKind::Beginning).reach(counts);
+    fn needs(&self, cluster: ClusterView<'_>, counts: impl Fn(&NodeId) -> bool) -> Result<(), RequestError> {
+        let (replied, needed) = self.watched.quorum(cluster, self.kind == PollKind::Beginning).reach(counts);
         if replied < needed { Err(RequestError::Unavailable { replied, needed }) } else { Ok(()) }
     }
 }

@@ -111,21 +111,21 @@ impl RecentChanges {
     }
 
     /// Returns whether the rounds go back to `marks`.
-    pub(super) fn covers(&self, around: ClusterView<'_>, marks: &Marks) -> bool {
-        self.last_reached(around, marks).is_some()
+    pub(super) fn covers(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
+        self.last_reached(cluster, marks).is_some()
     }
 
     /// Moves a cursor to the latest round, and returns the rows in between with their horizon. Returns `None` if the rounds
     /// do not go back to the cursor.
-    pub(super) fn advance(&self, around: ClusterView<'_>, cursor: &mut WatchCursor) -> Option<(Vec<Row>, Day)> {
-        let at = self.last_reached(around, &cursor.marks)?;
+    pub(super) fn advance(&self, cluster: ClusterView<'_>, cursor: &mut WatchCursor) -> Option<(Vec<Row>, Day)> {
+        let at = self.last_reached(cluster, &cursor.marks)?;
         let (reached, latest) = (self.first + at as u64, self.first + self.rounds.len() as u64 - 1);
         let receipt = cursor.receipt.as_mut()?;
         if std::mem::replace(&mut receipt.through, latest) != reached {
             receipt.after = reached;
         }
 
-        let (mut rows, mut horizon) = (Vec::new(), around.calendar.horizon);
+        let (mut rows, mut horizon) = (Vec::new(), cluster.calendar.horizon);
         for kept in self.rounds.range(at + 1..).flat_map(|round| &round.rows).flatten() {
             if kept.since <= receipt.after || reached < kept.since {
                 rows.push(kept.row.clone());
@@ -145,8 +145,8 @@ impl RecentChanges {
     }
 
     /// Returns the index of the last round that `marks` have reached, at all replicas where a watch could catch up now.
-    fn last_reached(&self, around: ClusterView<'_>, marks: &Marks) -> Option<usize> {
-        let readable = around.readable_replicas(self.partition);
+    fn last_reached(&self, cluster: ClusterView<'_>, marks: &Marks) -> Option<usize> {
+        let readable = cluster.readable_replicas(self.partition);
         let has_reached = |round: &RoundResult, node: &NodeId| {
             marks.get(node).zip(round.marks.get(node)).is_none_or(|(own, other)| own.has_reached(other))
         };

@@ -263,13 +263,13 @@ impl SharedPolls {
     /// Trims the memory of a poll that is still needed. Returns its next round with a deadline, if none is running.
     pub(crate) fn tend(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         id: SharedPollId,
         runner: OpId,
     ) -> PollOutcome<Option<(Watch, Instant)>> {
-        let (Some(poll), now) = (self.polls.get_mut(&id), around.now.instant) else { return Err(None) };
+        let (Some(poll), now) = (self.polls.get_mut(&id), cluster.now.instant) else { return Err(None) };
         let ends_at = poll.waiting.is_empty().then_some(poll.used_at + KEPT_FOR);
-        let gone = validate::keyspace(around, poll.watched.place.keyspace).err();
+        let gone = validate::keyspace(cluster, poll.watched.place.keyspace).err();
         let is_replaced = self.by_place.get(&key_of(&poll.watched, poll.tenants[0])) != Some(&id);
         if is_replaced || gone.is_some() || ends_at.is_some_and(|at| at <= now) {
             return Err(gone);

@@ -26,9 +26,9 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub(super) fn new(around: ClusterView<'_>, place: Place, partition: Option<u16>) -> Result<Self, RequestError> {
+    pub(super) fn new(cluster: ClusterView<'_>, place: Place, partition: Option<u16>) -> Result<Self, RequestError> {
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
-        let info = validate::keyspace(around, place.keyspace)?;
+        let info = validate::keyspace(cluster, place.keyspace)?;
         validate::names(&place.collection, &place.key)?;
 
         let hash = place.row_hash() ^ u64::from(partition.unwrap_or(0));
@@ -66,20 +66,20 @@ impl Watched {
     /// Returns a tally that needs enough replicas of each active layout to include one with every
     /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
     /// of these reads must ask one of the replicas that the cursor has a mark for.
-    pub(super) fn quorum(&self, around: ClusterView<'_>, is_beginning: bool) -> Tally {
+    pub(super) fn quorum(&self, cluster: ClusterView<'_>, is_beginning: bool) -> Tally {
         let layout = |ring: &Ring| {
             let numbers = ring.numbers(self.partition.class);
             let met_by_reads = if is_beginning { numbers.n - numbers.r + 1 } else { 0 };
             let primaries = ring.preference(self.partition).primaries.iter().copied().collect();
             (primaries, saturating_u8(numbers.pulls()).max(met_by_reads))
         };
-        Tally::new(around.rings.iter().map(layout).collect())
+        Tally::new(cluster.rings.iter().map(layout).collect())
     }
 
     /// Returns whether, in some layout, enough replicas were followed without a gap to report every
     /// acknowledged write.
-    pub(super) fn leads_on(&self, around: ClusterView<'_>, marks: &Marks) -> bool {
-        around.rings.iter().any(|ring| {
+    pub(super) fn leads_on(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
+        cluster.rings.iter().any(|ring| {
             let primaries = &ring.preference(self.partition).primaries;
             let followed = primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
             followed.count() >= ring.numbers(self.partition.class).pulls()

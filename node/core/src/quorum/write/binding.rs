@@ -25,44 +25,44 @@ use crate::quorum::{ClusterView, OpContext, Step};
 
 impl Write {
     /// Creates a write from an operation that no session has bound.
-    pub(crate) fn minted(around: ClusterView<'_>, operate: Operate) -> Result<Self, RequestError> {
-        let info = validate::keyspace(around, operate.place.keyspace)?;
-        let observed = operate.context.as_ref().map(|context| validate::open(around, &operate.place, context));
+    pub(crate) fn minted(cluster: ClusterView<'_>, operate: Operate) -> Result<Self, RequestError> {
+        let info = validate::keyspace(cluster, operate.place.keyspace)?;
+        let observed = operate.context.as_ref().map(|context| validate::open(cluster, &operate.place, context));
         let observed = observed.transpose()?;
-        Self::unbound(around, info, operate, observed, None)
+        Self::unbound(cluster, info, operate, observed, None)
     }
 
     /// Does the same for a client that keeps a copy of the object.
-    pub(crate) fn minted_for_copy(around: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
+    pub(crate) fn minted_for_copy(cluster: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
         let OperateOnCopy { place, operation, seen, contexts, offline } = request;
-        let info = validate::keyspace(around, place.keyspace)?;
+        let info = validate::keyspace(cluster, place.keyspace)?;
         check_contexts(&contexts)?;
         let seen = seen.as_deref().map(decode_seen).transpose()?;
-        let proven = validate::open_all(around, &place, &contexts)?;
+        let proven = validate::open_all(cluster, &place, &contexts)?;
         let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
         if let Some(terms) = &offline {
             let removal = Object::decode_delta(&terms.removal)
                 .map_err(|error| RequestError::BadRequest { reason: format!("cannot decode the removal: {error}") })?;
-            removal.check_removal(&proven, around.calendar.horizon).map_err(|_| RequestError::ForgedContext)?;
+            removal.check_removal(&proven, cluster.calendar.horizon).map_err(|_| RequestError::ForgedContext)?;
         }
         // In an expiring keyspace, a row has one value and no removals.
         let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
         let operate = Operate { place, operation, context: None, w: None, quorum: None };
-        Ok(Self { returns_delta: true, ..Self::unbound(around, info, operate, observed, offline)? })
+        Ok(Self { returns_delta: true, ..Self::unbound(cluster, info, operate, observed, offline)? })
     }
 
     /// Creates the write of an operation whose client has proven that it `observed` these events.
     fn unbound(
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         info: &KeyspaceInfo,
         mut operate: Operate,
         observed: Option<Context>,
         offline: Option<Box<OfflineTerms>>,
     ) -> Result<Self, RequestError> {
         // In an expiring keyspace this turns a delete into a put, which depends on the time.
-        info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
-        validate::time_known(around, info, || {
+        info.spec.prepare_at_node(&mut operate.operation, cluster.now.wall)?;
+        validate::time_known(cluster, info, || {
             operate.operation.values().iter().map(|value| value.expires_at.is_some()).max()
         })?;
         let expires_at = operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
@@ -77,22 +77,22 @@ impl Write {
             offline,
         };
         let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
-        Self::new(around, info, operate.place, wanted, payload)
+        Self::new(cluster, info, operate.place, wanted, payload)
     }
 
     /// Returns the read that must come before this write, if there is one. The first replica may lack the
     /// one before it. Only a read can tell what a removal without a context must remove and, while clocks differ, which date a put must exceed.
     /// Under `delete_wins` it also tells whether the document of a patch exists.
-    pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
+    pub(crate) fn read_before(&self, cluster: ClusterView<'_>) -> Option<Get> {
         let is_needed = match &self.payload {
             Payload::Unbound { offline: Some(_), .. } | Payload::Sent => false,
             Payload::Unbound { operation, observed, .. } => {
-                let conflict = self.conflict(around);
+                let conflict = self.conflict(cluster);
                 let is_dated = || operation.is_blind_put() || matches!(**operation, Operation::Patch(_));
                 observed.is_none() && (operation.needs_read(conflict) || operation.needs_document(conflict))
-                    || around.clocks_differ && is_dated()
+                    || cluster.clocks_differ && is_dated()
             }
-            Payload::Bound { must_win, .. } => around.clocks_differ && must_win.is_some(),
+            Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
         };
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
@@ -108,11 +108,11 @@ impl Write {
     /// Returns an error if the write must not start.
     pub(crate) fn base_on(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         read: Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
-        self.check_whole_key(around, &read)?;
-        let (conflict, wall) = (self.conflict(around), around.now.wall);
+        self.check_whole_key(cluster, &read)?;
+        let (conflict, wall) = (self.conflict(cluster), cluster.now.wall);
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
@@ -142,8 +142,8 @@ impl Write {
         Ok(())
     }
 
-    fn conflict(&self, around: ClusterView<'_>) -> Conflict {
-        validate::keyspace(around, self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
+    fn conflict(&self, cluster: ClusterView<'_>) -> Conflict {
+        validate::keyspace(cluster, self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
     }
 
     /// Returns the date of an older value in a read that would hide this bound write.
@@ -180,7 +180,7 @@ impl Write {
             && let Payload::Unbound { operation, observed, offline: None, .. } = &self.payload
             && !operation.has_removal()
         {
-            let (delta, author) = cx.hint_authors.bind(cx.around, &self.place, operation, observed.as_ref())?;
+            let (delta, author) = cx.hint_authors.bind(cx.cluster, &self.place, operation, observed.as_ref())?;
             self.author = Some(Box::new(author));
             self.take_delta(&delta, delta.encode());
         }

@@ -42,12 +42,12 @@ impl HintAuthors {
     /// Returns the delta of an operation whose client has `observed` these events, and its author.
     pub(super) fn bind(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         place: &Place,
         operation: &Operation,
         observed: Option<&Context>,
     ) -> Result<(Object, HintAuthor), RequestError> {
-        let (mut author, wall) = (self.take(around, place), around.now.wall);
+        let (mut author, wall) = (self.take(cluster, place), cluster.now.wall);
         let known = author.written.context();
         let seen = match observed {
             None => known.clone(),
@@ -84,8 +84,8 @@ impl HintAuthors {
         self.idle.entry(place).or_default().push(author);
     }
 
-    fn take(&mut self, around: ClusterView<'_>, place: &Place) -> HintAuthor {
-        let last_day = around.calendar.day_at(around.now.wall).plus(1);
+    fn take(&mut self, cluster: ClusterView<'_>, place: &Place) -> HintAuthor {
+        let last_day = cluster.calendar.day_at(cluster.now.wall).plus(1);
         if let Some(authors) = self.idle.get_mut(place)
             && let Some(author) = authors.pop()
         {
@@ -98,7 +98,7 @@ impl HintAuthors {
             }
         }
         self.created_count += 1;
-        let hash = blake3::hash(&[around.me.0, self.seed, self.created_count].map(u64::to_be_bytes).concat());
+        let hash = blake3::hash(&[cluster.me.0, self.seed, self.created_count].map(u64::to_be_bytes).concat());
         let random = u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
         HintAuthor { actor: Actor::incarnation(random).until(last_day), last_day, written: Object::default() }
     }

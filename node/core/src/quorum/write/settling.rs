@@ -28,9 +28,9 @@ impl Write {
         }
         self.stage = WriteStage::Settled;
 
-        let has = |node: &NodeId| self.acks.counts(*node, cx.around.replaced);
+        let has = |node: &NodeId| self.acks.counts(*node, cx.cluster.replaced);
         // If coordinators chose different nodes, `target` would get each missed object several times.
-        let can_give = |node: &NodeId| has(node) && cx.around.alive.contains(node);
+        let can_give = |node: &NodeId| has(node) && cx.cluster.alive.contains(node);
         let by = self.primaries.iter().copied().find(can_give).or_else(|| self.primaries.iter().copied().find(has));
         let Some((by, lsn)) = by.and_then(|by| Some((by, self.acks.lsn(by)?))) else {
             return self.request_anti_entropy(cx);

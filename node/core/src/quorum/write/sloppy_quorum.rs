@@ -33,12 +33,12 @@ impl Fallbacks {
     }
 
     /// Creates the fallbacks of a write to `partition`: none if `mode` is strict.
-    pub(crate) fn of(around: ClusterView<'_>, mode: QuorumMode, partition: Partition, primaries: &[NodeId]) -> Self {
+    pub(crate) fn of(cluster: ClusterView<'_>, mode: QuorumMode, partition: Partition, primaries: &[NodeId]) -> Self {
         match mode {
             QuorumMode::Strict => Self::default(),
             QuorumMode::Sloppy => {
-                let is_available = |node: &NodeId| around.alive.contains(node) && !primaries.contains(node);
-                let fallbacks = &around.rings.target().preference(partition).fallbacks;
+                let is_available = |node: &NodeId| cluster.alive.contains(node) && !primaries.contains(node);
+                let fallbacks = &cluster.rings.target().preference(partition).fallbacks;
                 Self::new(fallbacks.iter().copied().filter(is_available))
             }
         }

@@ -13,7 +13,7 @@ use crate::quorum::{OpContext, Step, VIEW_RETRY};
 
 impl Write {
     pub(super) fn send_to_next_validator(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if let Some(node) = self.validators.next(cx.around) {
+        if let Some(node) = self.validators.next(cx.cluster) {
             self.send(cx, node);
             if let Some(at) = self.validators.until() {
                 cx.wake_at(at);
@@ -40,7 +40,7 @@ impl Write {
             return self.respond(Err(error));
         }
         if may_hint && let Payload::Bound { delta, .. } = &self.payload {
-            let (quotas, now) = (cx.around.quotas, cx.around.now.instant);
+            let (quotas, now) = (cx.cluster.quotas, cx.cluster.now.instant);
             if !self.is_restore
                 && let Err(error) = quotas
                     .admit_unread(now, &self.place, delta.len(), brings_content(delta))
@@ -72,14 +72,14 @@ impl Write {
         for other in std::mem::take(&mut self.others) {
             if self.waiting.contains(&other) {
                 // This replica was asked to validate or to bind the write, and has not responded.
-            } else if cx.around.alive.contains(&other) {
+            } else if cx.cluster.alive.contains(&other) {
                 self.send(cx, other);
             } else {
                 self.tally.lose(other);
             }
         }
         if self.fallbacks.left() > 0 {
-            let at = cx.around.now.instant + cx.hedge.delay();
+            let at = cx.cluster.now.instant + cx.hedge.delay();
             self.hedge_at = Some(at);
             cx.wake_at(at);
         }
@@ -89,14 +89,14 @@ impl Write {
         if refusal == Refusal::UnknownView {
             cx.exchange_metadata(from);
             self.behind.insert(from);
-            cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+            cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
 
         if refusal == Refusal::Full && self.fallbacks.primary_of(from).is_some() {
             self.fallbacks.note_full();
         } else if refusal == Refusal::Full {
-            cx.full_replicas.note(from, cx.around.now.instant);
+            cx.full_replicas.note(from, cx.cluster.now.instant);
             self.is_unfit = true;
         }
         self.is_unfit |=

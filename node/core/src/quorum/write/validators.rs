@@ -44,12 +44,12 @@ impl FullReplicas {
 
 impl Validators {
     /// Returns the reachable ones of `primaries` as candidates, this node's own replica first.
-    pub(crate) fn of(around: ClusterView<'_>, primaries: &[NodeId]) -> Self {
+    pub(crate) fn of(cluster: ClusterView<'_>, primaries: &[NodeId]) -> Self {
         let mut candidates: Vec<NodeId> =
-            primaries.iter().copied().filter(|node| around.alive.contains(node)).collect();
+            primaries.iter().copied().filter(|node| cluster.alive.contains(node)).collect();
         // A replica that is catching up is asked last: it may lack the object that the write is checked
         // against.
-        around.sort_by_preference(&mut candidates);
+        cluster.sort_by_preference(&mut candidates);
         Self { candidates, at: None, passed: SortedSet::new(), until: None }
     }
 
@@ -72,13 +72,13 @@ impl Validators {
     }
 
     /// Chooses the next replica that can be reached, and returns it.
-    pub(crate) fn next(&mut self, around: ClusterView<'_>) -> Option<NodeId> {
+    pub(crate) fn next(&mut self, cluster: ClusterView<'_>) -> Option<NodeId> {
         self.at = None;
         while self.at.is_none() && !self.candidates.is_empty() {
-            self.at = Some(self.candidates.remove(0)).filter(|node| around.alive.contains(node));
+            self.at = Some(self.candidates.remove(0)).filter(|node| cluster.alive.contains(node));
         }
         // This node's own replica has no time limit: it cannot die alone, only be as slow as its disk.
-        self.until = self.at.filter(|node| *node != around.me).map(|_| around.now.instant + VALIDATE_TIMEOUT);
+        self.until = self.at.filter(|node| *node != cluster.me).map(|_| cluster.now.instant + VALIDATE_TIMEOUT);
         self.at
     }
 

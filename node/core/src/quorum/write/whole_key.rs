@@ -25,9 +25,9 @@ pub(super) struct WholeKeyCheck {
 
 impl Write {
     /// Lets this removal end with `refusal` if it would leave a part of its key.
-    pub(crate) fn demand_whole_key(&mut self, around: ClusterView<'_>, session: Actor, refusal: RequestError) {
+    pub(crate) fn demand_whole_key(&mut self, cluster: ClusterView<'_>, session: Actor, refusal: RequestError) {
         // A key of an expiring keyspace has one value, and forgets its events.
-        if validate::keyspace(around, self.place.keyspace).is_ok_and(|info| info.spec.ttl_max_s().is_some()) {
+        if validate::keyspace(cluster, self.place.keyspace).is_ok_and(|info| info.spec.ttl_max_s().is_some()) {
             return;
         }
         let reach = match &self.payload {
@@ -42,7 +42,7 @@ impl Write {
 
         let mut own = Context::default();
         own.insert_range(session, 0, reach.max(session));
-        let named = EncodedContext::seal(around.context_keys, &self.place, &reach.minus(&own));
+        let named = EncodedContext::seal(cluster.context_keys, &self.place, &reach.minus(&own));
         self.whole_key = Some(Box::new(WholeKeyCheck { named, refusal }));
     }
 
@@ -55,11 +55,11 @@ impl Write {
     /// Tries the removal on the result of that read. Returns an error if it must not start.
     pub(super) fn check_whole_key(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         read: &Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
         let Some(check) = self.whole_key.take() else { return Ok(()) };
-        let (conflict, wall) = (validate::keyspace(around, self.place.keyspace)?.spec.conflict(), around.now.wall);
+        let (conflict, wall) = (validate::keyspace(cluster, self.place.keyspace)?.spec.conflict(), cluster.now.wall);
         let object = match read {
             Ok(ClientResponse::Got(got)) => &got.object,
             // Events that no replica has any more must not block the delete.

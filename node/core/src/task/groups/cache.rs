@@ -40,9 +40,9 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    pub(crate) fn left(self, around: ClusterView<'_>) -> Duration {
-        let ticked = around.now.instant.since(self.began.instant);
-        let dated = Duration::from_millis(around.own_time().wall.0.saturating_sub(self.began.wall.0));
+    pub(crate) fn left(self, cluster: ClusterView<'_>) -> Duration {
+        let ticked = cluster.now.instant.since(self.began.instant);
+        let dated = Duration::from_millis(cluster.own_time().wall.0.saturating_sub(self.began.wall.0));
         let ages = [(ticked, Rule::GroupsAgeByMonotonicClock), (dated, Rule::GroupsAgeByWallClock)];
         let age = ages.into_iter().filter(|(_, rule)| !rule.is_broken()).map(|(age, _)| age).max();
         self.lifetime.saturating_sub(age.unwrap_or_default())

@@ -129,21 +129,21 @@ impl GroupGate {
     }
 
     /// Decides a request, or lets it wait for a read. Renews a row that has passed half of its lifetime.
-    pub(super) fn check(&mut self, around: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
+    pub(super) fn check(&mut self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         self.end_wait(number);
         let GatedRequest { account, need, deadline, .. } = self.requests.get(&number)?;
         let (id, tenant, deadline) = (need.group, account.tenant(), *deadline);
         let has_earlier = |queue: &GroupQueue| queue.waiting.range((tenant, 0)..(tenant, number)).next().is_some();
         let is_behind = self.queues.get(&id).is_some_and(has_earlier) && !Rule::GatedRequestsKeepOrder.is_broken();
-        let verdict = self.verdict(around, number).filter(|_| !is_behind);
+        let verdict = self.verdict(cluster, number).filter(|_| !is_behind);
         match &verdict {
-            Some(Ok(validity)) if validity.left(around) <= validity.lifetime / 2 => {}
+            Some(Ok(validity)) if validity.left(cluster) <= validity.lifetime / 2 => {}
             Some(_) => return verdict,
             None => {}
         }
 
         let queue = self.queues.entry(id).or_insert_with(|| {
-            self.timers.insert((around.now.instant, GateTimer::Read(id)));
+            self.timers.insert((cluster.now.instant, GateTimer::Read(id)));
             GroupQueue::default()
         });
         // A reader of a published group pays only if no member does.
@@ -162,10 +162,10 @@ impl GroupGate {
     }
 
     /// Plans the next check of a watch that was just allowed.
-    pub(super) fn check_later(&mut self, around: ClusterView<'_>, number: u64, validity: Validity) {
-        let (left, lifetime) = (validity.left(around), validity.lifetime);
+    pub(super) fn check_later(&mut self, cluster: ClusterView<'_>, number: u64, validity: Validity) {
+        let (left, lifetime) = (validity.left(cluster), validity.lifetime);
         let after = left.saturating_sub(lifetime / 2).max(lifetime / CHECKS_COUNT);
-        self.set_timer(number, Some(around.now.instant + after));
+        self.set_timer(number, Some(cluster.now.instant + after));
     }
 
     pub(crate) fn pop_timer(&mut self, now: Instant) -> Option<GateTimer> {
@@ -173,14 +173,14 @@ impl GroupGate {
     }
 
     /// Notes the start of a read, and chooses its payer. Returns `None` if no caller needs the row any more.
-    pub(crate) fn begin_read(&mut self, around: ClusterView<'_>, id: GroupId, number: u64) -> Option<ReadPayer> {
+    pub(crate) fn begin_read(&mut self, cluster: ClusterView<'_>, id: GroupId, number: u64) -> Option<ReadPayer> {
         let mut queue = self.queues.remove(&id)?;
         let first = queue.waiting.keys().min_by_key(|(tenant, number)| (queue.failed == Some(*tenant), *number));
         let member = queue.member.take().filter(|member| first.is_none() || queue.failed != Some(member.tenant()));
         let is_member = member.is_some();
         let account = member.or_else(|| Some(self.requests.get(&first?.1)?.account.clone()))?;
 
-        queue.read = Some(GroupRead { number, began: around.own_time(), payer: account.tenant() });
+        queue.read = Some(GroupRead { number, began: cluster.own_time(), payer: account.tenant() });
         self.queues.insert(id, queue);
         Some(ReadPayer { account, is_member })
     }
@@ -188,13 +188,13 @@ impl GroupGate {
     /// Takes the result of a read, and returns the requests that it decides.
     pub(super) fn end_read(
         &mut self,
-        around: ClusterView<'_>,
+        cluster: ClusterView<'_>,
         id: GroupId,
         result: Result<Option<Group>, RequestError>,
     ) -> Vec<(u64, GateVerdict)> {
         let Some(mut queue) = self.queues.remove(&id) else { return Vec::new() };
         let Some(read) = queue.read.take() else { return Vec::new() };
-        let began = if Rule::GroupsAgeFromStartOfRead.is_broken() { around.own_time() } else { read.began };
+        let began = if Rule::GroupsAgeFromStartOfRead.is_broken() { cluster.own_time() } else { read.began };
         let result = if Rule::FailedReadsDenyNothing.is_broken() { result.or(Ok(None)) } else { result };
         let error = result.map(|group| self.cache.insert(id, CachedGroup { group, number: read.number, began })).err();
 
@@ -204,7 +204,7 @@ impl GroupGate {
             let fails = |error: &RequestError| {
                 if error.retry_after_ms().is_some() { tenant == read.payer } else { number < read.number }
             };
-            let verdict = self.verdict(around, number).or_else(|| error.clone().filter(fails).map(Err));
+            let verdict = self.verdict(cluster, number).or_else(|| error.clone().filter(fails).map(Err));
             match verdict.filter(|_| blocked != Some(tenant)) {
                 Some(verdict) => decided.push((number, verdict)),
                 None => blocked = Some(tenant),
@@ -223,19 +223,19 @@ impl GroupGate {
         queue.failed = error.map(|_| read.payer);
         queue.member.take_if(|_| queue.failed.is_none());
         if !queue.waiting.is_empty() || queue.member.is_some() {
-            self.timers.insert((around.now.instant, GateTimer::Read(id)));
+            self.timers.insert((cluster.now.instant, GateTimer::Read(id)));
             self.queues.insert(id, queue);
         }
         decided
     }
 
     /// Returns what the cached row says about a request, if that counts.
-    fn verdict(&self, around: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
+    fn verdict(&self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         let need = &self.requests.get(&number)?.need;
         let row = self.cache.get(need.group)?;
         match need.validity(row) {
             Some(validity) => {
-                (!validity.left(around).is_zero() || Rule::CachedGroupsExpire.is_broken()).then_some(Ok(validity))
+                (!validity.left(cluster).is_zero() || Rule::CachedGroupsExpire.is_broken()).then_some(Ok(validity))
             }
             None if number < row.number || Rule::DenialsNeedLaterReads.is_broken() => {
                 Some(Err(need.rights.refusal(need.action())))

@@ -67,7 +67,7 @@ impl Gated {
 
     /// Checks an idle watch, or ends a wait at the deadline.
     pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
-        if cx.client.deadline <= cx.around.now.instant { self.follow(cx, Err(NO_ROW)) } else { self.check(cx) }
+        if cx.client.deadline <= cx.cluster.now.instant { self.follow(cx, Err(NO_ROW)) } else { self.check(cx) }
     }
 
     pub(crate) fn follow(&mut self, cx: &mut TaskContext<'_>, verdict: GateVerdict) {
@@ -88,7 +88,7 @@ impl Gated {
             }
             (GateStage::Watching, Ok(validity)) => {
                 self.stage = GateStage::Watching;
-                cx.gate.check_later(cx.around, cx.id.0, validity);
+                cx.gate.check_later(cx.cluster, cx.id.0, validity);
             }
             (GateStage::Leaving(result), Ok(validity)) => {
                 cx.steps.push_back(TaskStep::Respond(*result, Some(validity)))
@@ -101,7 +101,7 @@ impl Gated {
     }
 
     fn check(&mut self, cx: &mut TaskContext<'_>) {
-        if let Some(verdict) = cx.gate.check(cx.around, cx.id.0) {
+        if let Some(verdict) = cx.gate.check(cx.cluster, cx.id.0) {
             self.follow(cx, verdict);
         }
     }
@@ -109,7 +109,7 @@ impl Gated {
     fn pass(&mut self, cx: &mut TaskContext<'_>, request: DataRequest) {
         if matches!(request, DataRequest::Watch(_)) {
             self.stage = GateStage::Watching;
-            cx.gate.watch(cx.around.now.instant, cx.id.0);
+            cx.gate.watch(cx.cluster.now.instant, cx.id.0);
         }
         cx.reservation.set(0);
         cx.request(0, request);
@@ -118,11 +118,11 @@ impl Gated {
 
 impl GroupFetch {
     pub(crate) fn start(&self, cx: &mut TaskContext<'_>) {
-        cx.client.deadline = cx.around.now.instant + ROW_WITHIN;
-        match row_read(cx.around, Group::key(self.group)).map(DataRequest::Propose) {
+        cx.client.deadline = cx.cluster.now.instant + ROW_WITHIN;
+        match row_read(cx.cluster, Group::key(self.group)).map(DataRequest::Propose) {
             // Renewals skip admission, because they are rare and all members depend on them.
             Ok(read) if self.is_member => {
-                let op = Op::new(cx.around, cx.client.session, &cx.client.rights, read);
+                let op = Op::new(cx.cluster, cx.client.session, &cx.client.rights, read);
                 cx.run(op, cx.client.deadline);
             }
             Ok(read) => cx.request(0, read),
@@ -134,7 +134,7 @@ impl GroupFetch {
         cx.spend(result_bytes(&result));
         cx.reservation.set(0);
         let group = value_in(result).map(|value| Group::decode(&value?).filter(|group| !group.is_deleted));
-        for (number, verdict) in cx.gate.end_read(cx.around, self.group, group) {
+        for (number, verdict) in cx.gate.end_read(cx.cluster, self.group, group) {
             cx.steps.push_back(TaskStep::Decide(OpId(number), verdict));
         }
         cx.steps.push_back(TaskStep::End);
@@ -142,8 +142,8 @@ impl GroupFetch {
 }
 
 /// Returns what a request needs of a group; `None` if it is decided without one.
-pub(crate) fn need_of(around: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
-    let keyspace = around.keyspaces.get(&call.request.subject().keyspace)?;
+pub(crate) fn need_of(cluster: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
+    let keyspace = cluster.keyspaces.get(&call.request.subject().keyspace)?;
     let mut action = Action::of(&call.request, &keyspace.name);
     validate::names(action.collection.unwrap_or_default(), action.key.unwrap_or_default()).ok()?;
     let mut verdict = call.rights.decide(action);

@@ -124,13 +124,13 @@ impl GroupTask {
             TaskStage::Listing(user) => value_in(result).and_then(|value| {
                 let listed = ListedGroups::new(user, value.as_ref());
                 if let count @ 1.. = u32::try_from(listed.noted.len()).unwrap_or(u32::MAX) {
-                    cx.client.account.admit_further(cx.around.now.instant, count)?;
+                    cx.client.account.admit_further(cx.cluster.now.instant, count)?;
                 }
                 self.confirm(cx, listed);
                 Ok(())
             }),
             TaskStage::Confirming(mut listed) => {
-                listed.record(cx.around.now.wall, index, result);
+                listed.record(cx.cluster.now.wall, index, result);
                 self.confirm(cx, listed);
                 Ok(())
             }
@@ -149,7 +149,7 @@ impl GroupTask {
         let mut group = group.ok_or(RequestError::Group(refusal))?;
 
         let is_admin = group.is_administered_by(self.by);
-        group.invitations.retain(|_, invitation| is_admin && cx.around.now.wall < invitation.expires_at);
+        group.invitations.retain(|_, invitation| is_admin && cx.cluster.now.wall < invitation.expires_at);
         group.removed.clear();
         self.entries_count = group.members.len() + 2 * group.invitations.len();
         let role = self.by.and_then(|by| group.role_of(by)).map(String::from);
@@ -165,7 +165,7 @@ impl GroupTask {
         value: Option<&Value>,
     ) -> Result<(), RequestError> {
         let PlannedChange { id, mut change, idempotency_key, note, policy } = plan;
-        let tried = apply(value, &change, cx.around.now.wall).map_err(RequestError::Group)?;
+        let tried = apply(value, &change, cx.cluster.now.wall).map_err(RequestError::Group)?;
         let [before, after] = [value, Some(&tried)].map(|value| value.and_then(Group::decode).unwrap_or_default());
         if let RowChange::Change { by, change, .. } = &mut change {
             if let Some(role) = change.role().filter(|role| !policy.has_role(&after.kind, role)) {
@@ -243,10 +243,10 @@ impl GroupTask {
 
 impl RowRequest {
     fn start(self, cx: &mut TaskContext<'_>) {
-        let (Self { index, key, change, idempotency_key, is_optional }, now) = (self, cx.around.now);
+        let (Self { index, key, change, idempotency_key, is_optional }, now) = (self, cx.cluster.now);
         let deadline =
             if is_optional { (now.instant + ROW_WITHIN).min(cx.client.deadline) } else { cx.client.deadline };
-        let read = if now.instant < deadline { row_read(cx.around, key) } else { Err(NO_ROW) };
+        let read = if now.instant < deadline { row_read(cx.cluster, key) } else { Err(NO_ROW) };
         let mut proposal = match read {
             Ok(read) => read,
             Err(error) => return cx.steps.push_back(TaskStep::Fail(index, error)),

@@ -77,14 +77,14 @@ impl ChangePoll {
     /// Begins further reads, and responds after the last one.
     pub(super) fn read(&mut self, cx: &mut OpContext<'_>) -> Step {
         self.stage = PollStage::Reading;
-        let owners = cx.around.readable_replicas(self.watched.partition);
-        if let Err(error) = self.needs(cx.around, |node| owners.contains(node)) {
+        let owners = cx.cluster.readable_replicas(self.watched.partition);
+        if let Err(error) = self.needs(cx.cluster, |node| owners.contains(node)) {
             return Step::Respond(Err(error));
         }
 
         let rows_max = if self.watched.has_votes { CONFIRMED_ROWS_MAX - OPEN_MAX } else { usize::MAX };
         let ChangeReading { oldest_first, open, first, began, rows, rows_bytes, .. } = &mut self.reading;
-        began.get_or_insert((cx.around.now.instant, cx.around.calendar.horizon));
+        began.get_or_insert((cx.cluster.now.instant, cx.cluster.calendar.horizon));
         while open.len() < OPEN_MAX && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max {
             let Some((_, place)) = oldest_first.pop_first() else { break };
             let Some(mut reporters) = self.changed.remove(&place) else { continue };
@@ -95,7 +95,7 @@ impl ChangePoll {
                     seen.stop_before(lsn);
                 }
             }
-            let tally = self.watched.quorum(cx.around, false);
+            let tally = self.watched.quorum(cx.cluster, false);
             first.get_or_insert_with(|| place.clone());
             open.insert(place.clone(), KeyRead::start(cx, place, reporters, tally, &owners));
         }
@@ -103,13 +103,13 @@ impl ChangePoll {
         if open.is_empty() {
             return self.finish(cx);
         }
-        cx.wake_at(cx.around.now.instant + 2 * TRANSIT);
+        cx.wake_at(cx.cluster.now.instant + 2 * TRANSIT);
         Step::Pending
     }
 
     /// Fetches objects from further replicas, because no read has ended lately. The deadline of a round is too far to wait for.
     pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) -> Step {
-        let now = cx.around.now.instant;
+        let now = cx.cluster.now.instant;
         if self.kind == PollKind::Round && self.reading.began.is_some_and(|(began, _)| began + READ_WITHIN <= now) {
             return self.expired(cx);
         }
@@ -137,12 +137,12 @@ impl ChangePoll {
             read.fetch(cx);
             reading.open.insert(place, read);
             return Step::Pending;
-        } else if let Ok(row) = read.into_row(cx.around.context_keys, self.watched.conflict) {
+        } else if let Ok(row) = read.into_row(cx.cluster.context_keys, self.watched.conflict) {
             reading.rows_bytes += row.key.len() + row.object.len();
             reading.rows.push(row);
         } else {
             // A replica has shown bytes that are no object.
-            return Step::Respond(Err(unavailable(&self.watched.quorum(cx.around, false))));
+            return Step::Respond(Err(unavailable(&self.watched.quorum(cx.cluster, false))));
         }
         self.read(cx)
     }
@@ -156,7 +156,7 @@ impl ChangePoll {
             }
         }
         let cursor = WatchCursor { marks: std::mem::take(&mut self.told), receipt: None }.encode(self.watched.hash);
-        let horizon = began.map_or(cx.around.calendar.horizon, |(_, horizon)| horizon);
+        let horizon = began.map_or(cx.cluster.calendar.horizon, |(_, horizon)| horizon);
         Step::Respond(Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })))
     }
 }

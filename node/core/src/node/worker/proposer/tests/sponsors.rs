@@ -77,7 +77,7 @@ impl Scene {
     fn handle(&mut self, input: ProposerInput<Tenant>) {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
         let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
-        let around = ClusterView {
+        let cluster = ClusterView {
             now: Now { instant: self.now, wall: WALL },
             clock_ahead_ms: 0,
             clocks_differ: false,
@@ -101,7 +101,7 @@ impl Scene {
         };
 
         let mut effects = Vec::new();
-        self.proposer.handle(around, input, &mut effects);
+        self.proposer.handle(cluster, input, &mut effects);
         while let Some(effect) = effects.pop() {
             if let ProposerEffect::Respond { to, response } = effect {
                 self.responses.insert(to, response);
@@ -111,7 +111,7 @@ impl Scene {
                 }
                 if let Some(response) = (self.vote)(&outgoing) {
                     self.proposer.handle(
-                        around,
+                        cluster,
                         ProposerInput::Response { request_id: outgoing.request_id, response },
                         &mut effects,
                     );
