@@ -82,6 +82,22 @@ fn an_addition_at_a_crowded_key_resets_the_expired_total_of_its_session() -> Res
     writer.reconnect(cluster, 0, false)
 }
 
+#[test]
+fn what_an_offline_write_changes_does_not_depend_on_the_delivery_of_earlier_ones() -> Result<(), TestCaseError> {
+    let write = |name, number| Request::Patch(vec![(path(name), Change::Write(Json::Number(number)))]);
+    let edit = |change| Request::Patch(vec![(path("a"), change)]);
+    let cluster = &mut Cluster::new(Mode::Lww);
+    let [mut phone, mut other] = [0, 4].map(|client| Device::new(client, Some(cluster.replicas[0].clone())));
+    other.write(cluster, write("n", 50), None);
+    for request in [edit(Change::Append("a".into())), write("n", 10), edit(Change::Append("b".into()))] {
+        phone.write(cluster, request, None);
+    }
+    cluster.now.0 += 100;
+    phone.write(cluster, edit(Change::Unset), None);
+    phone.write(cluster, Request::Put([].into()), None);
+    [other, phone].iter_mut().try_for_each(|device| device.reconnect(cluster, 0, false))
+}
+
 fn compare(mode: Mode) {
     let config = super::history::config();
     let cases = config.cases.max(tier::count("histories", HISTORIES));

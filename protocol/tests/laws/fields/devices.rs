@@ -44,9 +44,11 @@ impl Device {
             let found = &cluster.replicas[at];
             let delta = self.bind(cluster, actor, &dated, found)?;
             if cluster.accepts(at, &delta.object, true) {
-                let delta = cluster.store(at, actor, &dated, delta)?;
+                // The next write was made before this delivery, so it has not seen what this one has overtaken.
+                let mut preview = cluster.bind(actor, &dated, self.copy.as_ref(), None)?;
+                preview.has = cluster.store(at, actor, &dated, delta)?.has;
                 if let Some(copy) = &mut self.copy {
-                    copy.merge(&delta);
+                    copy.merge(&preview);
                 }
             } else {
                 let adds =
