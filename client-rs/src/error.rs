@@ -252,9 +252,10 @@ mod tests {
 
     use super::*;
 
-    /// Returns the codes in a source file: the strings after `=>` in its functions named `code`.
+    /// Returns the codes in a source file: the single words after `=>`.
     fn codes_in(source: &str) -> BTreeSet<&str> {
-        source.lines().filter_map(|line| line.trim().split_once("=> \"")?.1.strip_suffix("\",")).collect()
+        let texts = source.lines().filter_map(|line| line.trim().split_once("=> \"")?.1.strip_suffix("\","));
+        texts.filter(|text| !text.contains(' ')).collect()
     }
 
     #[test]

@@ -150,7 +150,8 @@ impl NumberedWriter {
 }
 
 impl Sim {
-    /// Repeats the numbered writes that have no ack. Only the limits of an object may refuse one for ever.
+    /// Repeats the numbered writes that have no ack. Only the limits of an object may refuse one for ever, or the
+    /// date that it got while most clocks were far ahead (docs/guarantees.md).
     pub(super) fn settle_numbered(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let waiting = self.numbered.waiting();
@@ -165,7 +166,8 @@ impl Sim {
         }
         for at in self.numbered.waiting() {
             let NumberedWriter { place, last_error, .. } = &self.numbered.writers[at];
-            if !matches!(last_error, Some(RequestError::Limit { .. })) {
+            let is_misdated = matches!(last_error, Some(RequestError::ClockSkew { ahead_ms }) if *ahead_ms > DAY_MS);
+            if !is_misdated && !matches!(last_error, Some(RequestError::Limit { .. })) {
                 self.world.find("progress", format!("a numbered write to {place:?} still fails: {last_error:?}"));
             }
         }
@@ -220,6 +222,7 @@ fn draw(dice: &mut Dice, fresh: u32) -> Operation {
     }
 }
 
+const DAY_MS: u64 = 86_400_000;
 const ADD: Operation = Operation::CounterAdd { by: 1 };
 /// Keeps the ids of attempts apart from those of the other clients.
 const FIRST_ATTEMPT: u64 = 0x4e << 48;

@@ -156,8 +156,9 @@ fn partitions_that_were_given_away_stay_away_at_later_horizons() {
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
-/// Lets a node leave, whose partitions differ from those of the owners when it compares them.
-fn cluster_after_a_late_handover() -> Stage {
+/// Lets a node leave, whose partitions differ from those of the owners when it compares them. Returns whether it
+/// got rows again after it had dropped them. Either way, it has none in the end.
+fn rows_return_after_a_late_handover() -> bool {
     let (mut stage, keyspace) = cluster(4, USUAL);
     stage.write(keyspace, KEYS, None);
     stage.act(Act::Hush(3, Talk::Repair));
@@ -166,22 +167,27 @@ fn cluster_after_a_late_handover() -> Stage {
     stage.write(keyspace, KEYS, None);
     stage.act(Act::Hear(3));
     stage.let_leave(3);
-    stage.pause(3);
-    stage
+
+    let mut have_returned = false;
+    for _ in 0..60 {
+        let before = stage.sum("live_rows");
+        stage.pause(1);
+        have_returned |= stage.sum("live_rows") > before;
+    }
+    assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
+    have_returned
 }
 
 #[test]
 fn a_node_does_not_copy_back_the_partitions_that_it_has_dropped() {
-    assert_eq!(cluster_after_a_late_handover().sum("live_rows"), 3 * KEYS.len() as u64);
+    assert!(!rows_return_after_a_late_handover());
 }
 
 #[test]
 fn rows_that_have_returned_to_a_dropped_partition_are_dropped_again() {
     Rule::break_only(Some(Rule::CopiesNothingBack));
-    let mut stage = cluster_after_a_late_handover();
+    assert!(rows_return_after_a_late_handover());
     Rule::break_only(None);
-    stage.purge(3);
-    assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
 /// A fallback cannot deliver its hints until their values were deleted days ago.

@@ -146,7 +146,7 @@ fn a_fallback_that_becomes_a_primary_during_a_write_gets_one_request() {
 }
 
 #[test]
-fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
+fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
     let mut scene = scene_of(6, QuorumMode::Strict);
     let (primaries, fallbacks) = scene.preference();
     for node in primaries.iter() {
@@ -181,8 +181,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     }
     assert!(scene.trace.contains("hints_full"), "{}", scene.trace);
 
-    let operation = Operation::CounterAdd { by: 1 };
-    let operate = client::Operate { place: place(), operation, context: None, w: None, quorum };
+    let operate = client::Operate { place: place(), operation: Operation::Delete, context: None, w: None, quorum };
     scene.trace.clear();
     scene.start(DataRequest::Operate(operate));
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);

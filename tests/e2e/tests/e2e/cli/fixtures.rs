@@ -18,7 +18,7 @@ fn the_backups_of_earlier_programs_are_restored() {
         let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/{version}/backup"));
         dev.run(&["restore", &backup]).ok();
         check_content(&dev, version);
-        check_definitions(&dev, version);
+        check_definitions(&dev);
         dev.run(&["backup", "verify", &backup]).ok();
         let policy = fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap();
         assert_eq!(dev.run(&["backup", "policy", &backup]).ok(), policy);
@@ -78,7 +78,7 @@ fn the_data_directories_of_earlier_releases_are_opened() {
         assert!(place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success());
         let dev = Dev::start_with(&["--auth", "on"], place, Ports::reserve());
         check_content(&dev, version);
-        check_definitions(&dev, version);
+        check_definitions(&dev);
 
         let read = |name: &str| fs::read_to_string(format!("{FIXTURES}/{version}/{name}")).unwrap();
         assert_eq!(dev.run(&["policy", "show"]).ok(), read("policy.toml"));
@@ -132,7 +132,7 @@ fn check_content(dev: &Dev, version: &str) {
 }
 
 /// Checks the settings of the keyspaces, the index and the quota.
-fn check_definitions(dev: &Dev, version: &str) {
+fn check_definitions(dev: &Dev) {
     for (keyspace, settings) in [
         ("types", json!({ "conflict": "siblings", "layout": "collection", "quorum": "strict", "w": "majority" })),
         ("ttl", json!({ "layout": "key", "quorum": "sloppy", "n": 2, "r": 1, "w": 2, "ttl": 1_576_800_000 })),

@@ -58,7 +58,10 @@ impl Tale {
         let is_walk = |overheard: &&OverheardRequest| {
             is_its(overheard) && differs(overheard) && matches!(overheard.request, PeerRequest::Repair(_))
         };
-        let Some(pair) = requests.iter().find(is_walk).map(|overheard| overheard.pair) else { return };
+        let is_refused = |overheard: &OverheardRequest| matches!(overheard.response, Some(PeerResponse::Refused(_)));
+        let walks = || requests.iter().filter(is_walk);
+        let is_served = |pair: &_| !walks().any(|overheard| overheard.pair == *pair && is_refused(overheard));
+        let Some(pair) = walks().map(|overheard| overheard.pair).find(is_served) else { return };
         let last = requests.iter().rposition(|overheard| overheard.pair == pair && differs(overheard));
         let end = begin + last.map_or(0, |last| last + 1);
         self.tell(begin..end, |overheard| overheard.pair == pair);
