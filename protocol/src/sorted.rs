@@ -279,10 +279,13 @@ impl<K: Ord, V> SortedMap<K, V> {
             // An empty vector would grow to the same size, with twice the work.
             *run = Vec::with_capacity(4);
         }
-        if run.len() < RUN_MAX {
-            run.insert(at, (key, value));
-            return (number, at);
-        }
+        let (number, at) = if run.len() < RUN_MAX { (number, at) } else { self.split(number, at) };
+        self.run_mut(number).insert(at, (key, value));
+        (number, at)
+    }
+
+    /// Splits a full run, and returns where its position `at` is afterwards.
+    fn split(&mut self, number: usize, at: usize) -> (usize, usize) {
         // If keys arrive in ascending order, leave a full run behind.
         let kept = if at == RUN_MAX && number == self.more().len() { RUN_MAX } else { RUN_MAX / 2 };
         let run = self.run_mut(number);
@@ -290,9 +293,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         shrink(run);
         step(self.more().len() - number);
         self.more_mut().insert(number, rest);
-        let place = if at < kept { (number, at) } else { (number + 1, at - kept) };
-        self.run_mut(place.0).insert(place.1, (key, value));
-        place
+        if at < kept { (number, at) } else { (number + 1, at - kept) }
     }
 }
 

@@ -94,26 +94,19 @@ impl<'de> Decoder<'de> {
         self.form(Reader::array)
     }
 
-    /// Enters an array. Returns the value, and the number of items that `visitor` did not take.
-    fn array<V: Visitor<'de>>(&mut self, visitor: V) -> Result<(V::Value, usize), Failed> {
-        let left = self.enter_array()?;
-        let mut items = Items { decoder: self, left };
-        let value = visitor.visit_seq(&mut items)?;
-        Ok((value, items.left))
-    }
-
     /// Reads an array. `visitor` must take all its items.
     fn items<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Failed> {
-        let (value, left) = self.array(visitor)?;
-        self.leave(left)?;
+        let mut items = Items { left: self.enter_array()?, decoder: self };
+        let value = visitor.visit_seq(&mut items)?;
+        items.decoder.leave(items.left)?;
         Ok(value)
     }
 
     /// Reads a struct. Fields that `visitor` does not know come from a later version.
     fn fields<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Failed> {
-        let (value, left) = self.array(visitor)?;
-        self.skip(left)?;
-        self.leave(0)?;
+        let mut items = Items { left: self.enter_array()?, decoder: self };
+        let value = visitor.visit_seq(&mut items)?;
+        items.skip_rest()?;
         Ok(value)
     }
 
@@ -303,16 +296,31 @@ struct Items<'a, 'de> {
     left: usize,
 }
 
+impl Items<'_, '_> {
+    /// Counts the next item as read. Returns whether there is one.
+    #[inline]
+    fn advance(&mut self) -> Result<bool, Failed> {
+        if self.left == 0 {
+            return Ok(false);
+        }
+        self.left -= 1;
+        self.decoder.count_value()?;
+        Ok(true)
+    }
+
+    /// Skips the unread items, and leaves the array.
+    #[inline]
+    fn skip_rest(&mut self) -> Result<(), Failed> {
+        self.decoder.skip(self.left)?;
+        self.decoder.leave(0)
+    }
+}
+
 impl<'de> SeqAccess<'de> for Items<'_, 'de> {
     type Error = Failed;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Failed> {
-        if self.left == 0 {
-            return Ok(None);
-        }
-        self.left -= 1;
-        self.decoder.count_value()?;
-        seed.deserialize(&mut *self.decoder).map(Some)
+        if self.advance()? { seed.deserialize(&mut *self.decoder).map(Some) } else { Ok(None) }
     }
 
     // The reader has checked that this is not more than the number of remaining bytes.
