@@ -573,7 +573,6 @@ class Write {
   become(outcome, { code, message } = {}) {
     if (outcome !== 'posted' && outcome !== 'parked') this.hide();
     if (outcome === 'failed') {
-      if (/not a counter$/i.test(message)) message += '; `add` needs a counter, or a field that is missing or a whole number';
       const error = new ShoalError(code, message);
       this.#durable.reject(error);
       return this.#acked.reject(error);

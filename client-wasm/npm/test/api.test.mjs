@@ -159,7 +159,7 @@ test('mistakes with additions and invitations name the call', async () => {
   const prices = await ada.documents('docs/prices').loaded();
   await prices.insert({ id: 'tea', price: 2.5 }).acked;
   assert.throws(() => add(1.5), /`add` takes exact whole numbers/);
-  await assert.rejects(prices.update('tea', { price: add(1) }).acked, /`add` needs/);
+  await assert.rejects(prices.update('tea', { price: add(1) }).acked, /field `price` is not a signed 64-bit integer/);
   await assert.rejects(ada.groups.accept('https://example.com/#a.b'), /takes the `code`/);
 });
 
