@@ -466,5 +466,5 @@ const COMBINED_MAX: usize = 64;
 /// Most local writes that a reading names. A tab recognizes its own latest write among them, unless other tabs
 /// wrote as many since.
 const LAST_WRITES: usize = 16;
-/// The actor of previews. No store or session has this number, and no event under it is ever sent.
-pub(super) const PREVIEW: Actor = Actor(0);
+/// The actor of previews. No event under it is ever sent. It never ends, because the floor of a key would hide its events.
+pub(super) const PREVIEW: Actor = Actor(0).until(Day(Day::LAST.0 + 1));

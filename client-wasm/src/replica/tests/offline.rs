@@ -1,4 +1,4 @@
-//! The rows of the table in docs/design/fields.md that have an offline device, also at crowded keys and across a reload.
+//! Offline writes: at purged keys, and the rows of the table in docs/design/fields.md, also at crowded keys and across a reload.
 
 use shoal_protocol::document::{Document, merge_patch, whole_write};
 
@@ -49,6 +49,31 @@ const ROWS: &[[&str; 4]] = &[
     ["10", "phone count 1; desk wait; phone count 2", "13", "13"],
     ["10", "blind count 1; desk wait; blind count 2", "13", "13"],
 ];
+
+#[test]
+fn offline_writes_show_at_a_key_that_tombstone_gc_has_purged() {
+    for (first, offline, expected) in [
+        (add(1), vec![add(2)], View::Counter(3)),
+        (add(1), vec![add(2), Operation::CounterReset, add(4)], View::Counter(4)),
+        (element(1), vec![element(2), element(3)], set(&[1, 2, 3])),
+        (element(1), vec![element(2), Operation::Delete, element(3)], set(&[3])),
+        (replace("1"), vec![replace("2")], register(&["2"])),
+    ] {
+        let (mut server, mut browser) = pair();
+        browser.write(&note(), first);
+        browser.settle(&mut server);
+        server.purge(&note(), Day(900));
+        browser.settle(&mut server);
+
+        browser.disconnect();
+        for operation in offline {
+            browser.write(&note(), operation);
+        }
+        assert_eq!(browser.view(&note()).as_ref(), Ok(&expected));
+        browser.settle(&mut server);
+        assert_eq!(server.object(&note()).view(Conflict::Siblings, browser.now.wall), expected);
+    }
+}
 
 #[test]
 fn an_offline_write_replaces_what_is_older_and_nothing_newer() {

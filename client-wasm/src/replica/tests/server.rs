@@ -114,6 +114,12 @@ impl Server {
         self.feed.push(place.clone());
     }
 
+    /// Runs tombstone GC on a key.
+    pub(super) fn purge(&mut self, place: &Place, horizon: Day) {
+        self.objects.entry(place.clone()).or_default().purge(horizon);
+        self.feed.push(place.clone());
+    }
+
     /// Returns the delta of a bound write, if its key has capacity for the session.
     fn check(&self, grant: SessionGrant, write: &Write) -> Result<Object, RequestError> {
         let delta = Object::decode(&write.delta).unwrap();
