@@ -34,7 +34,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientCall, ClientResponse, SessionGrant, Status, Welcome};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{LayoutId, NodeId, RequestId};
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Limits, Object};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::engine::Doubt;
@@ -337,6 +337,12 @@ impl World {
     #[must_use]
     pub fn is_risky(&self) -> bool {
         self.profile.loser.is_some()
+    }
+
+    /// Returns whether nodes accept only a few gaps and waiting removals in a key.
+    #[must_use]
+    pub fn has_low_gap_limits(&self) -> bool {
+        self.profile.limits.gaps_max < Limits::default().gaps_max
     }
 
     /// Returns the number of siblings that nodes accept.

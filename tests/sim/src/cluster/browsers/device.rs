@@ -9,6 +9,7 @@ use shoal_client_wasm::replica::{Collection, Input, StoredRecord, Table, Witness
 use shoal_client_wasm::tab::{Action, Tab};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::View;
 use shoal_protocol::time::{Instant, Now};
 
@@ -118,8 +119,17 @@ impl BrowserDevice {
         self.act(cx, Tab::closed);
     }
 
-    pub(super) fn on_response(&mut self, cx: &mut BrowserContext<'_>, attempt: u64, outcome: Outcome) {
+    pub(super) fn on_response(&mut self, cx: &mut BrowserContext<'_>, attempt: u64, mut outcome: Outcome) {
         let Some(link) = self.link.as_mut().filter(|link| link.awaits(attempt)) else { return };
+        // Under the low limits of some histories, three writes that were given up fill a key with gaps that never close.
+        // A tab repeats a write to it until its session ends, which is days after the history. So make that refusal final.
+        if !self.has_faults
+            && cx.world.has_low_gap_limits()
+            && let Outcome::Response(Err(RequestError::Limit { limit, .. })) = &mut outcome
+            && (*limit == "ranges" || *limit == "removals")
+        {
+            *limit = "object".into();
+        }
         // Only the response to a write without a session has a delta. It lets the changes of others show again.
         let is_exact_ack =
             matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
