@@ -82,6 +82,14 @@ impl Meta {
         self.put(&[(&format!("{BLOB}{name}"), bytes)])
     }
 
+    /// Reads only the identity. It names the format, on which all other entries depend.
+    pub(super) fn identity(&self) -> Result<StoreIdentity, StoreFailure> {
+        let transaction = self.database.begin_read().map_err(failed)?;
+        let value = transaction.open_table(META).map_err(failed)?.get(IDENTITY).map_err(failed)?;
+        let body = value.as_ref().and_then(|value| unseal(SealedKind::Meta, IDENTITY.as_bytes(), value.value()));
+        body.and_then(decode_identity).ok_or_else(|| damaged(IDENTITY))
+    }
+
     /// Reads and checks everything.
     pub(super) fn read(&self) -> Result<MetaContent, StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;

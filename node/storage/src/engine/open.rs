@@ -230,7 +230,7 @@ pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
         copy.write(0, meta_file)?;
         let database =
             Database::builder().set_check_integrity_on_open(true).create_with_backend(copy).map_err(super::failed)?;
-        Meta::new(database).read().map(|content| content.identity.format)
+        Meta::new(database).identity().map(|identity| identity.format)
     });
     match found {
         Ok(found) if found != FORMAT => Err(OpenError::OtherFormat { found }),
