@@ -130,6 +130,14 @@ impl BrowserDevice {
         {
             *limit = "object".into();
         }
+        // The same holds for the reset of an unacknowledged addition that was lost with a disk: no replica validates it.
+        if !self.has_faults
+            && cx.world.is_risky()
+            && link.is_write(attempt)
+            && let Outcome::Response(Err(error @ RequestError::Unavailable { replied: 0, .. })) = &mut outcome
+        {
+            *error = RequestError::CounterChanged;
+        }
         // Only the response to a write without a session has a delta. It lets the changes of others show again.
         let is_exact_ack =
             matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());

@@ -3,7 +3,7 @@
 //! Shape: that network loses single messages, which a real connection does not. So a link counts as broken when a response is
 //! overdue. Requests of a closed link can still arrive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -27,17 +27,23 @@ pub(super) struct BrowserLink {
     session: Option<SessionGrant>,
     /// The request of each attempt without a response, and when that is overdue.
     in_flight: BTreeMap<u64, (RequestId, Instant)>,
+    /// The attempts that were writes.
+    writes: BTreeSet<u64>,
     last_attempt: u64,
 }
 
 impl BrowserLink {
     pub(super) const fn new(now: Instant, client: usize, node: usize) -> Self {
         // Links begin milliseconds apart, so a late response to an earlier link names no attempt of this one.
-        Self { client, node, session: None, in_flight: BTreeMap::new(), last_attempt: now.0 }
+        Self { client, node, session: None, in_flight: BTreeMap::new(), writes: BTreeSet::new(), last_attempt: now.0 }
     }
 
     pub(super) fn awaits(&self, attempt: u64) -> bool {
         self.in_flight.contains_key(&attempt)
+    }
+
+    pub(super) fn is_write(&self, attempt: u64) -> bool {
+        self.writes.contains(&attempt)
     }
 
     /// Returns when the link counts as broken.
@@ -52,11 +58,12 @@ impl BrowserLink {
         let sent = frames.next_frame().ok().flatten().expect("a tab sends whole frames");
         let (message, deadline_ms) = if let Some(session) = self.session {
             let call: ClientCall = codec::decode(&sent.body).expect("a node can read the requests of a tab");
-            if refuses
-                && matches!(call.request, ClientRequest::Data(DataRequest::Write(_) | DataRequest::OperateOnCopy(_)))
-            {
-                let refusal: Result<ClientResponse, RequestError> = Err(RequestError::ClockSkew { ahead_ms: 0 });
-                return Some(frame(FrameKind::Response, sent.request, &refusal));
+            if matches!(call.request, ClientRequest::Data(DataRequest::Write(_) | DataRequest::OperateOnCopy(_))) {
+                if refuses {
+                    let refusal: Result<ClientResponse, RequestError> = Err(RequestError::ClockSkew { ahead_ms: 0 });
+                    return Some(frame(FrameKind::Response, sent.request, &refusal));
+                }
+                self.writes.insert(self.last_attempt + 1);
             }
             let deadline_ms = u64::from(call.deadline_ms);
             (ClientMessage::Call(session, Box::new(call)), deadline_ms)

@@ -154,7 +154,7 @@ impl Document {
         let mut live = Reading::new();
         let mut candidates = Vec::new();
         let (mut sum, mut additions) = (0, 0);
-        for (bit, write) in self.each(writes) {
+        for (bit, write) in self.each(writes | self.carried(writes, field)) {
             let Some(part) = write.part(field) else { continue };
             let is_live = !self.is_removed(writes, bit, field, part);
             let is_expired = write.expires_at.is_some_and(|at| at <= wall);
@@ -181,6 +181,18 @@ impl Document {
             Some((_, Some(winner))) => vec![winner],
             _ => candidates.into_iter().filter_map(|(_, loser)| loser).chain([live]).collect(),
         }
+    }
+
+    /// Returns the settled additions to `field` that `writes` bring along, in the running totals of their sessions. A read that
+    /// spans both patches can lack the other parts of the earlier one (docs/guarantees.md).
+    fn carried(&self, writes: Edits, field: &str) -> Edits {
+        let adder = |write: &Edit| {
+            write.binding.as_ref()?.session.filter(|_| matches!(write.part(field), Some(FieldEdit::Add(_))))
+        };
+        let additions = self.each(writes).filter(|(_, write)| adder(write).is_some());
+        additions.fold(0, |carried, (_, later)| {
+            carried | self.settled_by(later.begun_at) & self.select(|write| adder(write) == adder(later))
+        })
     }
 
     /// Returns whether one of `writes` removes the `part` that the write `bit` has at `field`.
