@@ -68,3 +68,8 @@ impl Ring {
         self.placement(partition.class).preference(partition.index).unwrap_or(&self.no_nodes)
     }
 }
+
+/// Returns all partitions of a replication class, in order.
+pub(crate) fn partitions(class: ReplicationClass) -> impl Iterator<Item = Partition> {
+    (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
+}

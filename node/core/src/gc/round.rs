@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::codec;
-use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::id::{Actor, NodeId, Partition, ReplicationClass};
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
 use super::GcView;
 use crate::cluster::metadata::{Horizon, RoundId};
+use crate::cluster::ring::partitions;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Round {
@@ -51,5 +52,5 @@ impl Round {
 
 /// Returns all partitions of these replication classes.
 pub(super) fn partitions_of(classes: &BTreeSet<ReplicationClass>) -> impl Iterator<Item = Partition> {
-    classes.iter().flat_map(|class| (0..PARTITIONS_COUNT).map(|index| Partition { class: *class, index }))
+    classes.iter().copied().flat_map(partitions)
 }

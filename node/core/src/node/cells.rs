@@ -16,7 +16,7 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, UsageTask, WriteVolume};
+use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, StoreEffect, UsageTask, WriteVolume};
 
 use super::work::Work;
 use super::worker::WorkerWork;
@@ -146,19 +146,27 @@ impl Cells {
         self.iter().map(|(_, replica)| replica)
     }
 
+    /// Calls the store of a cell, and passes its work for the storage engine to the host.
+    pub(super) fn run_store<R>(
+        &mut self,
+        cell: CellId,
+        out: &mut Vec<Effect>,
+        run: impl FnOnce(&mut Store, &mut Vec<StoreEffect>) -> R,
+    ) -> R {
+        let mut effects = Vec::new();
+        let result = run(self.get_mut(cell).store_mut(), &mut effects);
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+        result
+    }
+
     /// Writes a blob to the home store. `ReplicaEffect::Persisted` follows with the id.
     pub(super) fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<Effect>) -> PersistId {
-        let mut effects = Vec::new();
-        let persist_id = self.get_mut(CellId::HOME).store_mut().persist(name, bytes, &mut effects);
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell: CellId::HOME, effect }));
-        persist_id
+        self.run_store(CellId::HOME, out, |store, effects| store.persist(name, bytes, effects))
     }
 
     /// Lets a store make one step of a measurement.
     pub(super) fn measure(&mut self, cell: CellId, task: UsageTask, out: &mut Vec<Effect>) {
-        let mut effects = Vec::new();
-        self.get_mut(cell).store_mut().measure(task, &mut effects);
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+        self.run_store(cell, out, |store, effects| store.measure(task, effects));
     }
 
     /// Returns the durable incarnation of the home store.

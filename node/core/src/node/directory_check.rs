@@ -142,9 +142,7 @@ impl Node {
         if !cell.is_home() && self.cells.renewing.contains_key(&CellId::HOME) {
             return;
         }
-        let mut effects = Vec::new();
-        self.cells.get_mut(cell).store_mut().begin_incarnation(incarnation, &mut effects);
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+        self.cells.run_store(cell, out, |store, effects| store.begin_incarnation(incarnation, effects));
     }
 
     /// Returns the number of a cell together with the number of cells, for log messages.

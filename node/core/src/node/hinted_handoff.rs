@@ -171,10 +171,8 @@ impl Node {
 
     /// Searches a store for the hints that it contains, page by page.
     pub(super) fn search_hints(&mut self, cell: CellId, after: Option<&RowKey>, out: &mut Vec<Effect>) {
-        let mut effects = Vec::new();
-        let id = self.cells.get_mut(cell).store_mut().scan_hints(after, &mut effects);
+        let id = self.cells.run_store(cell, out, |store, effects| store.scan_hints(after, effects));
         self.repairs.handoff_calls.searches.insert(cell, id);
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
     /// Ends the jobs of a store and searches it for hints again, because it was reopened or has lost hints.
@@ -374,11 +372,9 @@ impl Node {
     fn read_hints(&mut self, job: JobId, hints: HintGroup, after: Option<(Bytes, Bytes)>, out: &mut Vec<Effect>) {
         let scan = hints.scan(after, PAGE_ROWS, PAGE_BYTES);
         let (cell, replica) = self.cells.of(hints.partition);
-        let mut effects = Vec::new();
         let at = replica.store().last();
-        let id = replica.store_mut().scan(&scan, &mut effects);
+        let id = self.cells.run_store(cell, out, |store, effects| store.scan(&scan, effects));
         self.repairs.handoff_calls.scans.insert((cell, id), (job, at));
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
     /// Decodes a page of hints, and adds the nodes that are to get them.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::quota::{SubtreeBytes, UsageRequest};
 use shoal_protocol::sorted::SortedMap;
@@ -16,6 +16,7 @@ use shoal_storage::{CellId, UsageSearch, UsageSum, UsageTask};
 use super::calls::{CallId, Owner};
 use super::{Effect, Node, PeerTag};
 use crate::cluster::quotas::{KeyspaceQuotas, ROUND_DEADLINE, UsageRounds};
+use crate::cluster::ring::partitions;
 
 #[derive(Debug, Default)]
 pub(super) struct Measuring {
@@ -204,7 +205,7 @@ impl Node {
         for patterns in self.cluster.quotas.patterns().chunk_by(|a, b| a.0 == b.0) {
             let (keyspace, lowest) = (patterns[0].0, patterns.iter().map(|pattern| pattern.2).min().unwrap_or(0));
             let Ok(class) = self.class_of(keyspace) else { continue };
-            for partition in (0..PARTITIONS_COUNT).map(|index| Partition { class, index }) {
+            for partition in partitions(class) {
                 let (search, _) = self.measuring.searches.or_insert_with(self.cells.id_of(partition), || new.clone());
                 search.left.push((partition, keyspace, lowest / SEARCHED_PART));
             }

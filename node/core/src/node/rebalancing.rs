@@ -120,9 +120,7 @@ impl Node {
     }
 
     fn read_partitions(&mut self, cell: CellId, out: &mut Vec<Effect>) {
-        let mut effects = Vec::new();
-        self.cells.get(cell).store().list_partitions(&mut effects);
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+        self.cells.run_store(cell, out, |store, effects| store.list_partitions(effects));
     }
 
     /// Tells rebalancing of the drop that a store continues after it was opened.

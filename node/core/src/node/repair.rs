@@ -9,9 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use shoal_protocol::id::{
-    KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, Partition, RefillCount, ReplicationClass, RequestId,
-};
+use shoal_protocol::id::{KeyspaceId, LayoutId, NodeId, Partition, RefillCount, ReplicationClass, RequestId};
 use shoal_protocol::peer::{PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::sorted::SortedMap;
@@ -24,7 +22,7 @@ use super::hinted_handoff::HandoffCalls;
 use super::rebalancing::ListedFor;
 use super::work::{StepContext, Work};
 use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
-use crate::cluster::rebalancing;
+use crate::cluster::{rebalancing, ring};
 use crate::gc;
 use crate::repair::{
     Handoff, HeldData, Holding, Moved, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
@@ -132,8 +130,7 @@ impl Node {
             held.partitions.insert(*partition, Holding { heal_count: others.len(), others, is_leftover: true });
         }
         for class in held_by.keyspaces.keys() {
-            for index in 0..PARTITIONS_COUNT {
-                let partition = Partition { class: *class, index };
+            for partition in ring::partitions(*class) {
                 let owners = rings.owners(partition);
                 if !owners.contains(&me) {
                     continue;
@@ -180,9 +177,7 @@ impl Node {
         match effect {
             ServeEffect::Respond { to, response } => self.respond_to(cx, to, response),
             ServeEffect::Store(cell, work) if self.cells.get(cell).store().is_serving() => {
-                let mut effects = Vec::new();
-                self.cells.get_mut(cell).store_mut().work_on_tree(work, &mut effects);
-                cx.store(cell, effects);
+                self.cells.run_store(cell, cx.out, |store, effects| store.work_on_tree(work, effects));
             }
             ServeEffect::Store(cell, _) => {
                 cx.work.extend(self.repairs.server.failed(cell).into_iter().map(Work::Serve))
@@ -265,17 +260,13 @@ impl Node {
                 });
             }
             RepairEffect::Verify(step) => {
-                let mut effects = Vec::new();
-                let (cell, replica) = self.cells.of(step.partition);
-                replica.store().verify(step, &mut effects);
-                cx.store(cell, effects);
+                let cell = self.cells.id_of(step.partition);
+                self.cells.run_store(cell, cx.out, |store, effects| store.verify(step, effects));
             }
             RepairEffect::StoreScrubPosition(position) => _ = self.cells.persist(SCRUB_BLOB, position, cx.out),
             RepairEffect::Release { partition, rest } => {
-                let mut effects = Vec::new();
-                let (cell, replica) = self.cells.of(partition);
-                replica.store_mut().release(partition, rest, &mut effects);
-                cx.store(cell, effects);
+                let cell = self.cells.id_of(partition);
+                self.cells.run_store(cell, cx.out, |store, effects| store.release(partition, rest, effects));
             }
             RepairEffect::Refill(partitions) => self.refill(cx, &partitions),
             RepairEffect::Pulled { partition, from } => {

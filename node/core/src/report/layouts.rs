@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::cluster::{ClassMoves, LayoutNode, LayoutWait, Layouts};
-use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::sorted::SortedMap;
 
 use super::OperatorView;
 use crate::cluster::rebalancing;
-use crate::cluster::ring::{RebalancingStep, Ring};
+use crate::cluster::ring::{RebalancingStep, Ring, partitions};
 use crate::decommission;
 
 impl OperatorView<'_> {
@@ -105,10 +105,6 @@ type Sizes = BTreeMap<Partition, u64>;
 
 fn size(sizes: Option<&Sizes>, partition: Partition) -> u64 {
     sizes.and_then(|sizes| sizes.get(&partition)).copied().unwrap_or(0)
-}
-
-pub(super) fn partitions(class: ReplicationClass) -> impl Iterator<Item = Partition> {
-    (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
 }
 
 fn moves(class: ReplicationClass, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {

@@ -9,9 +9,8 @@ use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Liveness;
 
 use super::OperatorView;
-use super::layouts::partitions;
 use crate::cluster::metadata::IntentCommand;
-use crate::cluster::ring::Ring;
+use crate::cluster::ring::{Ring, partitions};
 
 impl OperatorView<'_> {
     /// Returns the command that removes a node. Unless the operator accepts the loss of data, enough nodes must be

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
 use shoal_protocol::quota::{Subtree, SubtreeBytes, UsageRequest};
 use shoal_protocol::time::Instant;
 
 use super::Quotas;
+use crate::cluster::ring::partitions;
 
 #[derive(Debug, Default)]
 pub(crate) struct UsageRounds {
@@ -55,9 +56,7 @@ impl UsageRounds {
         let mut requests: BTreeMap<_, _> = told.map(|node| (*node, request.clone())).collect();
 
         (self.number, self.began, self.is_partial) = (self.number + 1, now, false);
-        for partition in
-            classes.into_iter().flat_map(|class| (0..PARTITIONS_COUNT).map(move |index| Partition { class, index }))
-        {
+        for partition in classes.into_iter().flat_map(partitions) {
             if let Some(node) = replicas(partition).into_iter().min_by_key(|node| self.failed.get(node)) {
                 self.waiting.insert(node);
                 requests.entry(node).or_insert_with(|| request.clone()).partitions.push(partition);

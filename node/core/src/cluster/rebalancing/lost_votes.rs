@@ -9,14 +9,14 @@
 
 use std::collections::BTreeSet;
 
-use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::layout::StoreMark;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_storage::rules::Rule;
 
 use super::RebalancingView;
 use super::pulls::PartitionPull;
-use crate::cluster::ring::{Ring, Rings};
+use crate::cluster::ring::{Ring, Rings, partitions};
 
 /// The lost votes that no operator has accepted.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,9 +41,7 @@ impl RebalancingView<'_> {
         };
         let specs = self.metadata.keyspaces().values().map(|info| info.spec);
         let classes: BTreeSet<_> = specs.filter(|spec| spec.kind.has_votes()).map(|spec| spec.class).collect();
-        for partition in
-            classes.into_iter().flat_map(|class| (0..PARTITIONS_COUNT).map(move |index| Partition { class, index }))
-        {
+        for partition in classes.into_iter().flat_map(partitions) {
             for ring in rings.iter().filter(|ring| are_too_few(ring, partition, |node| self.is_intact(node))) {
                 for node in ring.preference(partition).primaries.iter().filter(is_unaccepted) {
                     lost.partitions.insert(partition);

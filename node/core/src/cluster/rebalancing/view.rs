@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_gossip::Gossip;
-use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::id::{Actor, NodeId, Partition, ReplicationClass};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_storage::is_hint_partition;
 use shoal_storage::rules::Rule;
 
 use super::pulls::{Drawbacks, PartitionPull};
 use crate::cluster::metadata::ClusterMetadata;
-use crate::cluster::ring::{Ring, Rings};
+use crate::cluster::ring::{Ring, Rings, partitions};
 
 pub(crate) struct RebalancingView<'a> {
     pub(crate) me: NodeId,
@@ -40,10 +40,7 @@ impl RebalancingView<'_> {
 
     /// Returns all partitions that this node holds under a layout.
     pub(super) fn held<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = Partition> + 'a {
-        let all = self
-            .classes()
-            .into_iter()
-            .flat_map(|class| (0..PARTITIONS_COUNT).map(move |index| Partition { class, index }));
+        let all = self.classes().into_iter().flat_map(partitions);
         all.filter(|partition| ring.preference(*partition).is_primary(self.me))
     }
 

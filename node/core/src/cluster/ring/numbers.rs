@@ -21,8 +21,6 @@ pub struct Numbers {
     pub r: u8,
     /// Acks that a write needs.
     pub w: u8,
-    /// Whether the layout has fewer nodes than the replication class wants replicas.
-    pub under_replicated: bool,
 }
 
 impl Numbers {
@@ -31,7 +29,7 @@ impl Numbers {
     pub fn of(class: ReplicationClass, nodes: usize) -> Self {
         let n = class.n.min(u8::try_from(nodes).unwrap_or(u8::MAX));
         let requested = |count: u8| if count == 0 { n / 2 + 1 } else { count }.min(n);
-        Self { n, r: requested(class.r), w: requested(class.w), under_replicated: n < class.n }
+        Self { n, r: requested(class.r), w: requested(class.w) }
     }
 
     /// Returns P, the number of holders that have every acknowledged write among them.
@@ -74,19 +72,19 @@ pub const REPLICAS_MAX: u8 = 15;
 mod tests {
     use super::*;
 
-    fn numbers(n: u8, r: u8, w: u8, nodes: usize) -> (u8, u8, u8, bool) {
+    fn numbers(n: u8, r: u8, w: u8, nodes: usize) -> (u8, u8, u8) {
         let x = Numbers::of(ReplicationClass { n, r, w }, nodes);
-        (x.n, x.r, x.w, x.under_replicated)
+        (x.n, x.r, x.w)
     }
 
     #[test]
     fn a_small_layout_shrinks_every_number() {
-        assert_eq!(numbers(3, 0, 0, 5), (3, 2, 2, false));
-        assert_eq!(numbers(3, 0, 0, 2), (2, 2, 2, true));
-        assert_eq!(numbers(3, 0, 0, 1), (1, 1, 1, true));
-        assert_eq!(numbers(3, 3, 1, 2), (2, 2, 1, true));
-        assert_eq!(numbers(4, 0, 0, 9), (4, 3, 3, false));
-        assert_eq!(numbers(3, 0, 0, 1000), (3, 2, 2, false));
+        assert_eq!(numbers(3, 0, 0, 5), (3, 2, 2));
+        assert_eq!(numbers(3, 0, 0, 2), (2, 2, 2));
+        assert_eq!(numbers(3, 0, 0, 1), (1, 1, 1));
+        assert_eq!(numbers(3, 3, 1, 2), (2, 2, 1));
+        assert_eq!(numbers(4, 0, 0, 9), (4, 3, 3));
+        assert_eq!(numbers(3, 0, 0, 1000), (3, 2, 2));
     }
 
     #[test]

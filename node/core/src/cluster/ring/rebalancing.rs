@@ -12,9 +12,9 @@
 
 use std::collections::BTreeSet;
 
-use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
 
-use super::Ring;
+use super::{Ring, partitions};
 
 /// The rebalancing from an older layout to the target.
 #[derive(Clone, Copy, Debug)]
@@ -83,13 +83,9 @@ impl RebalancingStep<'_> {
     }
 }
 
-fn partitions(class: ReplicationClass) -> impl Iterator<Item = Partition> {
-    (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
-}
-
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Actor;
+    use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
     use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 
     use super::*;
