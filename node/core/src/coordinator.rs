@@ -97,7 +97,7 @@ pub struct Coordinator<T> {
 #[derive(Debug)]
 pub(crate) struct RunningOp<T> {
     /// Where the response goes; `None` once it was sent.
-    origin: Option<Origin<T>>,
+    origin: Option<Origin>,
     /// The client's request. The items of a batch all have the request that brought the batch.
     caller: T,
     /// The view from which the operation's quorums were last computed.

@@ -83,12 +83,12 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Returns the right with which a request has passed the gate, if it comes from there.
-    fn granted(&self, origin: Origin<T>) -> Option<Right> {
+    fn granted(&self, origin: Origin) -> Option<Right> {
         self.gate.right_of(origin.task()?.0)
     }
 
     /// Returns the error for a read that belongs to a batch whose response is full.
-    fn refusal_of_batch(&self, origin: Origin<T>) -> Option<RequestError> {
+    fn refusal_of_batch(&self, origin: Origin) -> Option<RequestError> {
         let parent = self.tasks.get(&origin.task()?)?;
         if let Task::Batch(batch) = &parent.task {
             batch.refuses_reads()

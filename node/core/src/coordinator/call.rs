@@ -12,9 +12,9 @@ use crate::task::{RequestResult, Task};
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin<T> {
-    /// To the client. The value is the node's id for the client's request.
-    Outside(T),
+pub(super) enum Origin {
+    /// To the client.
+    Outside,
     /// To the task that has started the request with this index. A scan gets the reads of its keys in the same way.
     Task { id: OpId, index: usize },
 }
@@ -22,14 +22,14 @@ pub(super) enum Origin<T> {
 /// The place that is reserved for the response to a request.
 #[derive(Debug)]
 pub(super) struct ReplySlot<T> {
-    pub(super) origin: Origin<T>,
+    pub(super) origin: Origin,
     /// The client's request. The items of a batch all have the request that brought the batch.
     pub(super) caller: T,
     /// The memory that the request takes of the client's share.
     pub(super) reservation: Reservation,
 }
 
-impl<T> Origin<T> {
+impl Origin {
     pub(super) const fn task(&self) -> Option<OpId> {
         if let Self::Task { id, .. } = self { Some(*id) } else { None }
     }
@@ -37,7 +37,7 @@ impl<T> Origin<T> {
 
 impl<T: Copy> ReplySlot<T> {
     pub(super) fn outside(caller: T, account: &Account) -> Self {
-        Self { origin: Origin::Outside(caller), caller, reservation: account.reservation() }
+        Self { origin: Origin::Outside, caller, reservation: account.reservation() }
     }
 }
 
@@ -84,9 +84,9 @@ impl<T: Copy> Coordinator<T> {
         result: RequestResult,
         out: &mut Vec<Effect<T>>,
     ) {
-        let ReplySlot { origin, reservation, .. } = reply;
+        let ReplySlot { origin, caller, reservation } = reply;
         match origin {
-            Origin::Outside(to) => out.push(Effect::Respond { to, result, reservation }),
+            Origin::Outside => out.push(Effect::Respond { to: caller, result, reservation }),
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);
