@@ -15,7 +15,7 @@ use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
 use crate::conditional::IdempotencyKey;
 use crate::id::{CredentialId, KeyspaceId};
-use crate::object::{CROWDED_GAPS_MAX, JSON_DEPTH_MAX, Path, TypeTag, ValidationError};
+use crate::object::{BindError, CROWDED_GAPS_MAX, JSON_DEPTH_MAX, Path, TypeTag, ValidationError};
 use crate::time::Hlc;
 
 /// Why a request failed.
@@ -306,6 +306,12 @@ impl From<ValidationError> for RequestError {
             ValidationError::TooManyRemovals { bytes, bytes_max } => limit("removals", bytes, bytes_max),
             ValidationError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
         }
+    }
+}
+
+impl From<BindError> for RequestError {
+    fn from(error: BindError) -> Self {
+        Self::BadRequest { reason: error.to_string() }
     }
 }
 

@@ -37,6 +37,7 @@ mod live;
 mod marker;
 mod marks;
 mod names;
+#[cfg(any(not(target_family = "wasm"), feature = "node"))]
 mod numbered;
 mod offline;
 mod operation;
@@ -63,7 +64,8 @@ pub use gc::Purged;
 pub use live::{Content, Live, Writer};
 pub use marker::{DocumentLifetime, MARKER_FIELD};
 pub use names::OperationKind;
-pub use numbered::{NumberError, Numbered};
+#[cfg(any(not(target_family = "wasm"), feature = "node"))]
+pub use numbered::Numbered;
 pub use offline::{OfflineWrite, bind_offline};
 pub use operation::{Operation, Path};
 pub use patch::{PATCH_PARTS_MAX, Patch, PatchError};

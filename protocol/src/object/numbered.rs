@@ -13,11 +13,12 @@
 
 use crate::causality::{Context, Dot};
 use crate::codec;
+use crate::error::RequestError;
 use crate::id::Actor;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::patch::DOTS_MAX;
-use crate::object::{BindError, Mint, Object, Operation, Path, Totals, bind_seen};
+use crate::object::{Mint, Object, Operation, Path, Totals, bind_seen};
 use crate::time::WallTime;
 
 /// A write with its number within its session.
@@ -33,45 +34,18 @@ pub struct Numbered<'a> {
     pub seen: Option<&'a Context>,
 }
 
-/// Why a numbered write was not bound. Nothing was minted or sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NumberError {
-    /// The node has not seen the session's previous write to this key.
-    #[error("number {number} of this session comes after {last}, the last one known at this key")]
-    TooEarly {
-        /// The number of the write.
-        number: u32,
-        /// The latest number that the node has seen.
-        last: u32,
-    },
-    /// The number was already used for another operation.
-    #[error("number {number} of this session was another write to this key")]
-    Reused {
-        /// The number of the write.
-        number: u32,
-    },
-    /// The object that was read lacks some of the session's earlier writes. The node should read again.
-    #[error("not all of the session's earlier writes to this key are known here yet")]
-    Incomplete,
-    /// The operation may reset additions that its client has not seen.
-    #[error("a counter may have changed since it was read")]
-    CounterChanged,
-    /// The operation itself is invalid.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-}
-
 impl Numbered<'_> {
     /// Returns the delta of this write. `found` is the object as a read quorum shows it.
     ///
     /// # Errors
-    /// See `NumberError`.
-    pub fn bind(&self, found: &Object, wall: WallTime) -> Result<Object, NumberError> {
+    /// The number is out of order or was used for another operation, `found` lacks earlier writes of the session, or
+    /// the operation is invalid or may reset additions that its client has not seen.
+    pub fn bind(&self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
         let last = Dot { actor: self.session, n: found.context().max(self.session) };
         let mut all = Context::default();
         all.insert_range(last.actor, 0, last.n);
         if !found.context().covers_all(&all) {
-            return Err(NumberError::Incomplete);
+            return Err(RequestError::Stale { object: found.encode() });
         }
 
         // Only the next number is bound; an earlier one is a repetition.
@@ -79,17 +53,17 @@ impl Numbered<'_> {
         let dot = self.dot();
         let last_number = u32::try_from(last.n >> FINGERPRINT_BITS).unwrap_or(u32::MAX);
         if number == last_number && dot != last {
-            return Err(NumberError::Reused { number });
+            return Err(RequestError::NumberReused { number });
         }
         if self.is_repetition(found) {
             return self.retold(found, last);
         }
         if number - last_number > 1 {
-            return Err(NumberError::TooEarly { number, last: last_number });
+            return Err(RequestError::NumberTooEarly { number, last: last_number });
         }
 
         if self.seen.is_some_and(|seen| found.resets_unseen(self.operation, seen)) {
-            return Err(NumberError::CounterChanged);
+            return Err(RequestError::CounterChanged);
         }
         let mint = Mint { dot, prev: last.n, hlc: found.hlc_before(self.operation).next_write(wall), total: None };
         Ok(bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?)
@@ -103,7 +77,7 @@ impl Numbered<'_> {
 
     /// Returns the delta of the session's write `last` again. `found` cannot tell which entries below its floor were
     /// removed, so the operation removes them again, unless that would remove anything live.
-    fn retold(&self, found: &Object, last: Dot) -> Result<Object, NumberError> {
+    fn retold(&self, found: &Object, last: Dot) -> Result<Object, RequestError> {
         let mut delta = found.retold(last);
         let floor = Context::of_floor(found.context().floor());
         if floor.is_empty() {
@@ -170,7 +144,7 @@ mod tests {
 
     const SESSION: Actor = Actor::session(20_000, 1);
 
-    fn bound(number: u32, operation: &Operation, found: &Object) -> Result<Object, NumberError> {
+    fn bound(number: u32, operation: &Operation, found: &Object) -> Result<Object, RequestError> {
         Numbered { session: SESSION, number, operation, seen: None }.bind(found, WallTime(5))
     }
 
@@ -186,10 +160,11 @@ mod tests {
             assert_eq!(merge(&second, &again), second);
             assert_eq!(merge(&first, &again), second, "a replica that missed the write gets it");
         }
-        assert_eq!(bound(2, &add(5), &second), Err(NumberError::Reused { number: 2 }));
-        assert_eq!(bound(4, &add(5), &second), Err(NumberError::TooEarly { number: 4, last: 2 }));
+        assert_eq!(bound(2, &add(5), &second), Err(RequestError::NumberReused { number: 2 }));
+        assert_eq!(bound(4, &add(5), &second), Err(RequestError::NumberTooEarly { number: 4, last: 2 }));
         let late = bound(2, &add(4), &first).unwrap();
-        assert_eq!(bound(3, &add(1), &late), Err(NumberError::Incomplete), "the first one is missing there");
+        let stale = RequestError::Stale { object: late.encode() };
+        assert_eq!(bound(3, &add(1), &late), Err(stale), "the first one is missing there");
     }
 
     #[test]

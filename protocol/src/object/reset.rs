@@ -115,7 +115,8 @@ fn splits_sum(body: &Body, delta: &Body, horizon: Day) -> bool {
 mod tests {
     use super::*;
     use crate::causality::Dot;
-    use crate::object::{Mint, NumberError, Numbered, Value, bind, merge, own_total};
+    use crate::error::RequestError;
+    use crate::object::{Mint, Numbered, Value, bind, merge, own_total};
     use crate::time::{Hlc, WallTime};
 
     const ADD: Operation = Operation::CounterAdd { by: 5 };
@@ -155,7 +156,7 @@ mod tests {
             assert_eq!([summed.body.live_cells(), spared.body.live_cells()], [2, 1]);
             summed.purge(Day(3));
             for found in [after(&read, 2, &add), summed] {
-                assert_eq!(reset.bind(&found, WallTime(0)), Err(NumberError::CounterChanged));
+                assert_eq!(reset.bind(&found, WallTime(0)), Err(RequestError::CounterChanged));
                 assert!(!found.resets_unseen(reset.operation, &found.context));
             }
         }

@@ -8,7 +8,7 @@
 use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, Write};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{Footprint, NumberError, Numbered, Object, Operation};
+use shoal_protocol::object::{Footprint, Numbered, Object, Operation};
 
 use super::{Call, RequestResult, TaskContext};
 use crate::quorum::{ClusterView, OP_BYTES, validate};
@@ -145,7 +145,7 @@ impl NumberedTask {
             }
         }
 
-        let delta = numbered.bind(found, wall).map_err(|error| refusal(error, found))?.encode();
+        let delta = numbered.bind(found, wall)?.encode();
         // Only a replica can reset more counters than the delta of a session may name.
         Ok(Object::decode_delta(&delta).is_ok().then(|| Write {
             place: place.clone(),
@@ -189,16 +189,6 @@ impl NumberedTask {
 
     fn is_relaxed(&self) -> bool {
         self.spec.is_relaxed_write(self.operate.w, self.operate.quorum)
-    }
-}
-
-fn refusal(error: NumberError, found: &Object) -> RequestError {
-    match error {
-        NumberError::TooEarly { number, last } => RequestError::NumberTooEarly { number, last },
-        NumberError::Reused { number } => RequestError::NumberReused { number },
-        NumberError::Incomplete => RequestError::Stale { object: found.encode() },
-        NumberError::CounterChanged => RequestError::CounterChanged,
-        NumberError::Bind(error) => RequestError::BadRequest { reason: error.to_string() },
     }
 }
 

@@ -63,8 +63,7 @@ impl HintAuthors {
         let prev = known.max(author.actor);
         let dot = Dot { actor: author.actor, n: prev + operation.dots_count() };
         let hlc = self.hlc.max(author.written.hlc_before(operation).next_write(wall));
-        let delta = bind_seen(operation, &Mint { dot, prev, hlc, total: None }, &author.written, &seen)
-            .map_err(|error| RequestError::BadRequest { reason: error.to_string() })?;
+        let delta = bind_seen(operation, &Mint { dot, prev, hlc, total: None }, &author.written, &seen)?;
         validate_concurrent(&author.written, &delta, &self.limits, wall, matches!(operation, Operation::Patch(_)))?;
         // A copy, because the values of a request share the buffer of its frame.
         let copy =
