@@ -143,19 +143,8 @@ impl Error {
     /// Returns the bound operation of an unknown outcome.
     #[must_use]
     pub fn operation(&self) -> Option<&BoundOperation> {
-        match self {
-            Self::Unknown { operation, .. } => operation.as_deref(),
-            Self::Request(_)
-            | Self::Timeout
-            | Self::Unmet(_)
-            | Self::Connect { .. }
-            | Self::Untrusted { .. }
-            | Self::Config { .. }
-            | Self::Siblings { .. }
-            | Self::TypeConflict { .. }
-            | Self::Value { .. }
-            | Self::Protocol { .. } => None,
-        }
+        let Self::Unknown { operation, .. } = self else { return None };
+        operation.as_deref()
     }
 }
 

@@ -88,8 +88,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn status(&self) -> Result<Status, Error> {
-        let response =
-            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Status), Repeat::Reads).await?;
+        let response = self.engine.ask_cluster(ClusterRequest::Status).await?;
         if let ClientResponse::Status(status) = response { Ok(*status) } else { Err(not_a("status")) }
     }
 
@@ -98,8 +97,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn member_views(&self) -> Result<Vec<MemberView>, Error> {
-        let response =
-            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::MemberViews), Repeat::Reads).await?;
+        let response = self.engine.ask_cluster(ClusterRequest::MemberViews).await?;
         if let ClientResponse::MemberViews(views) = response { Ok(views) } else { Err(not_a("list of member views")) }
     }
 
@@ -108,7 +106,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn layouts(&self) -> Result<Layouts, Error> {
-        layouts(self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Layouts), Repeat::Reads).await?)
+        layouts(self.engine.ask_cluster(ClusterRequest::Layouts).await?)
     }
 
     /// Like `layouts`, with the amount of data in bytes. Every node first updates the sizes of its
@@ -117,7 +115,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn layouts_weighed(&self) -> Result<Layouts, Error> {
-        layouts(self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::WeighLayouts), Repeat::Reads).await?)
+        layouts(self.engine.ask_cluster(ClusterRequest::WeighLayouts).await?)
     }
 
     /// Returns the state of repair on every node. A node that cannot be reached is listed without a report.
@@ -125,8 +123,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn repair(&self) -> Result<Vec<RepairView>, Error> {
-        let response =
-            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Repair), Repeat::Reads).await?;
+        let response = self.engine.ask_cluster(ClusterRequest::Repair).await?;
         if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(not_a("report on repair")) }
     }
 
@@ -180,10 +177,7 @@ impl Client {
     /// `unknown_keyspace`, `keyspace_gone`, `config` (the address does not fit the keyspace), or no node responded.
     pub async fn explain(&self, address: &Address) -> Result<Explanation, Error> {
         let place = self.key(address).await?.place;
-        let response = self
-            .engine
-            .cluster_request(ClientRequest::Cluster(ClusterRequest::Explain { place }), Repeat::Reads)
-            .await?;
+        let response = self.engine.ask_cluster(ClusterRequest::Explain { place }).await?;
         if let ClientResponse::Explained(explanation) = response { Ok(explanation) } else { Err(not_a("explanation")) }
     }
 
@@ -207,8 +201,7 @@ impl Client {
     /// # Errors
     /// No node responded that can reach the drained node.
     pub async fn drain(&self, node: NodeId) -> Result<Status, Error> {
-        let response =
-            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Drain { node }), Repeat::Reads).await?;
+        let response = self.engine.ask_cluster(ClusterRequest::Drain { node }).await?;
         if let ClientResponse::Status(status) = response { Ok(*status) } else { Err(not_a("status")) }
     }
 
@@ -357,14 +350,18 @@ impl Engine {
     }
 
     pub(super) async fn fetch_routes(&self, class: ReplicationClass) -> Result<Arc<Routes>, Error> {
-        let response =
-            self.cluster_request(ClientRequest::Cluster(ClusterRequest::Routes { class }), Repeat::Reads).await?;
+        let response = self.ask_cluster(ClusterRequest::Routes { class }).await?;
         let ClientResponse::Routes(routes) = response else { return Err(not_a("table of routes")) };
         let routes = Arc::new(routes);
         if !self.settings.unrouted {
             self.routes.learn(class, Arc::clone(&routes), &self.pool, self.clock.instant());
         }
         Ok(routes)
+    }
+
+    /// Sends a request about the cluster that can be repeated like a read.
+    fn ask_cluster(&self, request: ClusterRequest) -> impl Future<Output = Result<ClientResponse, Error>> {
+        self.cluster_request(ClientRequest::Cluster(request), Repeat::Reads)
     }
 
     /// Sends a request that does not concern a key.

@@ -82,7 +82,7 @@ impl Document {
     request_options!();
 
     fn changed(&self, change: impl FnOnce(&mut Options)) -> Self {
-        Self { key: self.key.with_options(change) }
+        Self { key: self.key.changed(change) }
     }
 }
 

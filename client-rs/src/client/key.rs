@@ -273,7 +273,7 @@ impl Key {
         Some(WallTime(self.client.engine.clock.now().wall.0.saturating_add(millis)))
     }
 
-    pub(super) fn with_options(&self, change: impl FnOnce(&mut Options)) -> Self {
+    pub(super) fn changed(&self, change: impl FnOnce(&mut Options)) -> Self {
         let mut changed = self.clone();
         change(&mut changed.options);
         changed
@@ -355,8 +355,4 @@ pub(super) use request_options;
 
 impl Key {
     request_options!();
-
-    fn changed(&self, change: impl FnOnce(&mut Options)) -> Self {
-        self.with_options(change)
-    }
 }

@@ -112,7 +112,7 @@ macro_rules! handle {
             request_options!();
 
             fn changed(&self, change: impl FnOnce(&mut Options)) -> Self {
-                Self { key: self.key.with_options(change), path: self.path.clone() }
+                Self { key: self.key.changed(change), path: self.path.clone() }
             }
 
             /// The future does not borrow the handle, so `join!(map.flag("a").enable(), ...)` compiles.

@@ -113,9 +113,8 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Set(args) => (set(&client, &args, None).await?, args.wait.wait),
         Command::Leave(args) => {
             // Files that were set aside do not move with the data, and their warning leaves with the node.
-            for text in
-                client.status().await?.warnings.iter().filter(|warning| warning.contains("#files-that-were-set-aside"))
-            {
+            let warnings = client.status().await?.warnings;
+            for text in warnings.iter().filter(|warning| warning.contains("#files-that-were-set-aside")) {
                 note(text);
             }
             let role = RoleChange { leaving: Some(true), ..RoleChange::default() };

@@ -96,15 +96,14 @@ impl AddressedObject {
             let record = if view == View::Absent {
                 Err(Problem::not_found(weak))
             } else {
+                let lifetime = object.document_lifetime(conflict, now);
                 let text = match representation {
                     Representation::Record => {
-                        let row = Whole::new(collection, key, &view, shown);
-                        let row = row.expiring(&view, object.document_lifetime(conflict, now));
+                        let row = Whole::new(collection, key, &view, shown).expiring(&view, lifetime);
                         to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                     Representation::Document => {
-                        let row = DocumentRow::new(collection, key, &view, shown);
-                        let row = row.expiring(&view, object.document_lifetime(conflict, now));
+                        let row = DocumentRow::new(collection, key, &view, shown).expiring(&view, lifetime);
                         to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                 };
