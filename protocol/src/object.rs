@@ -251,9 +251,7 @@ impl Object {
     /// Copies the values that a merge took from `delta`. They may be slices of a much larger buffer, which an object
     /// that stays in memory must not keep.
     pub fn detach_from(&mut self, delta: &Self) {
-        for dot in delta.body.dots() {
-            self.body.detach(dot);
-        }
+        delta.body.each_dot(|dot| self.body.detach(dot));
     }
 
     /// Copies all values, so that the object no longer keeps the bytes that it was decoded from.
@@ -336,9 +334,7 @@ impl Object {
                 context.insert(dot);
             }
         });
-        for dot in body.dots() {
-            context.insert(dot);
-        }
+        body.each_dot(|dot| context.insert(dot));
         Self { gone: self.settled_gone().unknown_to(&old.gone), ..Self::new(context, body) }
     }
 

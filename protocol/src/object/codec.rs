@@ -70,9 +70,7 @@ impl Object {
         self.body.each_cell(&mut |actor, _| actors.push(actor));
         let has_floor = !self.context.floor().is_none();
         if has_floor {
-            for dot in self.body.dots() {
-                actors.push(dot.actor);
-            }
+            self.body.each_dot(|dot| actors.push(dot.actor));
         }
         let actors = ActorTable::new(actors.into_iter());
         let gone = self.settled_gone();
@@ -198,9 +196,7 @@ impl Object {
         if uncovered.peek().is_some() {
             let mut used = Vec::new();
             body.each_cell(&mut |actor, _| used.push(actor));
-            for dot in body.dots() {
-                used.push(dot.actor);
-            }
+            body.each_dot(|dot| used.push(dot.actor));
             let used = ActorTable::new(used.into_iter());
             if !uncovered.all(|actor| used.contains(actor)) {
                 return Err(DecodeError::not_canonical("the actor table has no unused actors"));

@@ -77,16 +77,18 @@ pub(crate) trait DotStore: Default {
         0
     }
 
+    /// Visits all dots. A `for` loop would ask a chain of iterators for one at a time, which costs several times as much.
+    fn each_dot(&self, mut visit: impl FnMut(Dot)) {
+        self.dots().fold((), |(), dot| visit(dot));
+    }
+
     /// Returns the live dots that `context` covers, each once. Costs by the smaller of the two, and by what it finds; by the
     /// store if the context has a floor.
     fn covered_by(&self, context: &Context) -> Vec<Dot> {
         let ranges_count = context.ranges_count();
         if !context.floor().is_none() || self.dots().take(ranges_count + 1).count() <= ranges_count {
-            // `collect` would ask a chain of iterators for one dot at a time, which costs several times as much.
             let mut covered = Vec::new();
-            for dot in self.dots().filter(|dot| context.covers(*dot)) {
-                covered.push(dot);
-            }
+            self.each_dot(|dot| covered.extend(context.covers(dot).then_some(dot)));
             return covered;
         }
         let ranges = context.ranges().map(|(actor, lo, hi)| (Dot { actor, n: lo + 1 }, Dot { actor, n: hi }));

@@ -3,7 +3,7 @@
 //! Shape: requests from this node's own repair are served with what its stores contain, complete or not,
 //! because repair looks for what is missing. Requests from other nodes are served only for the partitions
 //! that `Rebalancing::may_serve_anti_entropy` allows.
-//! Invariants: a request of repair names no view. A loss of rows is noted durably, with the dot floor, before
+//! Invariants: a request of repair names no view. A loss of rows is noted durably before
 //! the rows are healed.
 
 use std::collections::{BTreeMap, BTreeSet};
