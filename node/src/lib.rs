@@ -148,7 +148,7 @@ enum Command {
     /// HTTPS.
     ConnectInfo(cluster::status::ConnectInfoArgs),
     /// Succeed if a node takes requests.
-    Healthcheck(connection::config::ConfigSource),
+    Healthcheck(cluster::status::HealthcheckArgs),
     /// Measure puts, gets and mixed workloads.
     Bench(bench::Args),
     /// Check or print a server's configuration.
@@ -244,7 +244,7 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Token(command) => cluster::token::token(command, &connect, out).await,
         Command::SigningKey(command) => cluster::token::signing_key(command, &connect, out).await,
         Command::ConnectInfo(args) => cluster::status::connect_info(args, &connect, out).await,
-        Command::Healthcheck(source) => cluster::status::healthcheck(source, &connect, out).await,
+        Command::Healthcheck(args) => cluster::status::healthcheck(args, &connect, out).await,
         Command::Bench(args) => bench::run(args, &connect, out).await,
         Command::Config(command) => connection::config::run(command, out),
         Command::Store(command) => cluster::store::run(command, out),

@@ -44,13 +44,14 @@ pub(crate) enum Command {
 
 /// Create a keyspace. Only --quorum and --ttl can be changed later.
 #[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("resolution").required(true).args(["conflict", "consistent"])))]
 pub(crate) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
     /// How concurrent writes to a register are resolved: keep all values as siblings, or keep the last one. `delete_wins` is
     /// `lww` for documents: a late patch does not bring a deleted one back.
-    #[arg(long, value_enum, required_unless_present = "consistent")]
+    #[arg(long, value_enum)]
     conflict: Option<ConflictArg>,
     /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each write.
     #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl", "ttl_max"])]

@@ -24,6 +24,16 @@ pub(crate) struct ConnectInfoArgs {
     source: ConfigSource,
 }
 
+/// Arguments of `shoal healthcheck`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct HealthcheckArgs {
+    /// Also succeed if the node serves only weak and sloppy requests, like `/readyz?exclude=peers`.
+    #[arg(long)]
+    exclude_peers: bool,
+    #[command(flatten)]
+    source: ConfigSource,
+}
+
 /// Arguments of `shoal status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
@@ -40,8 +50,16 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
 
     out.line(format_args!("node      {} {}, version {}", status.name, status.node, status.version))?;
     out.line(format_args!("cluster   {}", status.cluster))?;
+    let holders = || status.members.iter().filter(|member| member.in_layout);
+    let (count, reached) = (holders().count(), holders().filter(|member| member.is_reachable()).count());
     match &status.serving {
+        Ok(()) if count > 0 && 2 * reached <= count => out.line(format_args!(
+            "serving   partly: reaches only {reached} of {count} nodes, so requests that need a majority can fail"
+        ))?,
         Ok(()) => out.line("serving   yes")?,
+        Err(_) if status.serves_relaxed => {
+            out.line("serving   only weak and sloppy requests: start or reconnect a majority of the nodes")?;
+        }
         Err(reason) => out.line(format_args!("serving   no: {reason}"))?,
     }
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
@@ -67,9 +85,10 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
     out.table(&metrics.collect::<Vec<_>>())
 }
 
-pub(crate) async fn healthcheck(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let status = Contact::find(source, connect)?.open().await?.status().await?;
-    match &status.serving {
+pub(crate) async fn healthcheck(args: HealthcheckArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let status = Contact::find(args.source, connect)?.open().await?.status().await?;
+    let verdict = if args.exclude_peers && status.serves_relaxed { Ok(()) } else { status.serving };
+    match verdict {
         Ok(()) if out.is_json() => out.document(&json!({ "serving": true, "node": status.name })),
         Ok(()) => out.line(format_args!("{} serves", status.name)),
         Err(reason) => Err(Failure::new(NOT_SERVING, format!("{} does not serve: {reason}", status.name))),

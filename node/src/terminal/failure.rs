@@ -154,7 +154,10 @@ impl From<shoal_client::Error> for Failure {
             "quota_exceeded" if failure.exceeds(Quota::Watches) => {
                 failure.hint("a watch of a keyspace counts as 256; watch a collection, or raise --watches")
             }
-            "unavailable" => failure.hint("`shoal status` shows which nodes are down or have lost data"),
+            "unavailable" => failure.hint(
+                "`shoal status` shows which nodes are down or have lost data; unless the keyspace is consistent, \
+                 `--w 1` (writes) or `--r 1` (reads) needs only one replica, with weaker guarantees",
+            ),
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
             "wrong_type" => failure.hint("`shoal del` removes what is there, of any type"),
             _ => failure,

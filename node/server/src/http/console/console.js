@@ -3,7 +3,7 @@
 
 import { fetchJson, hasToken, logIn, logOut, send } from './api.js';
 import { dataPage } from './data.js';
-import { link, make, problem, update } from './dom.js';
+import { link, make, problem, update, withCode } from './dom.js';
 import { findings, nodesOf } from './health.js';
 import { nodesPage } from './nodes.js';
 import { overviewPage } from './overview.js';
@@ -55,7 +55,7 @@ async function survey() {
 }
 
 function showHealth([first, ...others]) {
-  const advice = ({ advice, runbook, links = [] }) => [advice, runbook && [' ', link(`#/runbooks/${runbook}`, 'What to do')], links.map((one) => [' ', one])];
+  const advice = ({ advice, runbook, links = [] }) => [advice && withCode(advice), runbook && [' ', link(`#/runbooks/${runbook}`, 'What to do')], links.map((one) => [' ', one])];
   const further = others.map((one) => make('li', {}, make('b', {}, one.title), ' ', advice(one)));
   find('#health').className = first.level;
   update(find('#health'), make('strong', {}, first.title), ' ', advice(first), others.length > 0 && make('ul', {}, further));

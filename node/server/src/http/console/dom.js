@@ -35,6 +35,9 @@ export const button = (text, click, attributes = {}) => make('button', { type: '
 export const input = (name, label, attributes = {}) =>
   make('input', { name, 'aria-label': label, placeholder: label, autocomplete: 'off', autocapitalize: 'off', ...attributes });
 
+// Shows the parts of a text that are between backticks as code.
+export const withCode = (text) => text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? make('code', {}, part) : part));
+
 // Shows an error. That of a query that needs an index has a command, which one click selects.
 export function problem({ message, command }) {
   const text = sentence(message);
