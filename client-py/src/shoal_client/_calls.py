@@ -61,6 +61,8 @@ class Request:
     repeat: Literal["reads", "counts_once", "counts_again"] = "reads"
     #: Set by the holder of a lock. Such a request waits for no other call, and its attempts are timed by the lease.
     lease_seconds: float | None = None
+    #: Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
+    can_fall_back: bool = False
 
     def again(self) -> Request:
         """Returns the request for a new connection. If a NAT has dropped one idle connection, it has probably dropped all."""
@@ -202,7 +204,7 @@ class Cluster:
             failure, request = result, request if result.error.problem else request.again()
             error, failures_count = failure.error, failures_count + 1
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
-            if error.code in UNMET:
+            if error.code in UNMET or request.can_fall_back and error.code == "unavailable":
                 raise error
             if not self.may_go_on(error, failures_count):
                 break

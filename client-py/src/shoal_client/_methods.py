@@ -125,20 +125,25 @@ class Methods(Queries):
         return (yield from self._cluster.write(_with_terms(request, after if conflict is None else None, fence), deadline))
 
     @method
-    def update(self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None) -> Call[Written]:
+    def update(
+        self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None, w: int | None = None
+    ) -> Call[Written]:
         """Reads the siblings of a register, and replaces them by the result of `merge`. Without `expires_in` it keeps their `expires_at`.
 
         A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost. In a
-        consistent keyspace, `merge` gets no value or one, and is called again.
+        consistent keyspace, `merge` gets no value or one, and is called again. With `w=1` and no quorum, it gets what one replica has.
         """
         deadline = yield from self._wait_for_key(address)
-        is_consistent = (yield from self._conflict_at(address, deadline)) is None
+        conflict = yield from self._conflict_at(address, deadline)
+        is_consistent = conflict is None
+        # Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
+        may_be_weak = conflict == "siblings" or not is_consistent and w is not None
         while True:
-            seen = yield from self._read(address, deadline)
+            seen = yield from (self._read_before_write(address, deadline, w) if may_be_weak else self._read(address, deadline))
             replaced = Entry([]) if is_consistent else seen
-            expiry = _expiry(expires_in, seen.expires_at if expires_in is None else None)
+            parameters = {**_expiry(expires_in, seen.expires_at if expires_in is None else None), "w": w}
             types = [value["content_type"] for one in seen.documents for value in one.get("values", []) if "content_type" in value]
-            request = _put(address, merge(seen.siblings), replaced, types[-1] if types else "application/octet-stream", expiry)
+            request = _put(address, merge(seen.siblings), replaced, types[-1] if types else "application/octet-stream", parameters)
             try:
                 return (yield from self._cluster.write(_with_terms(request, seen if is_consistent else None), deadline))
             except ShoalError as error:
@@ -147,12 +152,14 @@ class Methods(Queries):
             yield Sleep(random.uniform(0, UPDATE_PAUSE_SECONDS))
 
     @method
-    def delete(self, address: Address | str, *, after: Entry | Document | None = None, fence: int | None = None) -> Call[Written]:
+    def delete(
+        self, address: Address | str, *, after: Entry | Document | None = None, w: int | None = None, fence: int | None = None
+    ) -> Call[Written]:
         """Removes what the read `after` has seen (but see `Operation.after`), or else all that a read would show.
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        return self._change(address, Operation.delete(), after, {}, fence)
+        return self._change(address, Operation.delete(), after, {"w": w}, fence)
 
     @method
     def create(self, address: Address | str, value: Any) -> Call[int]:
@@ -204,14 +211,16 @@ class Methods(Queries):
         return self._batch(items, "reads", lambda one: Entry.of_response(one.get("record", one)))
 
     @method
-    def apply_many(self, operations: Sequence[tuple[Address | str, Operation]]) -> Call[list[Written | ShoalError]]:
+    def apply_many(
+        self, operations: Sequence[tuple[Address | str, Operation]], *, w: int | None = None
+    ) -> Call[list[Written | ShoalError]]:
         """Applies up to 1,000 independent operations with one request. Returns an acknowledgement or an error for each.
 
         They have no session, so the request is not repeated once it may be stored.
         """
         items = [{"at": Address.path_of(address), **operation._members()} for address, operation in operations]
         deadline = self._cluster.deadline()
-        results = yield from self._batch(items, "counts_again", _written)
+        results = yield from self._batch(items, "counts_again", _written, w)
         for at, result in enumerate(results):
             if isinstance(result, Written) and result.version is not None:
                 # The write is stored, also if the size of its majority cannot be fetched.
@@ -242,10 +251,10 @@ class Methods(Queries):
         return [replace(size, weak=weak) for size in sizes]
 
     @method
-    def clear(self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False) -> Call[int]:
+    def clear(self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False, w: int | None = None) -> Call[int]:
         """Deletes the keys of a collection or keyspace, or those with a prefix, and returns their number. `dry_run` only counts them.
 
-        After an error some keys may be deleted; call it again to delete the rest.
+        After an error some keys may be deleted; call it again to delete the rest. Listing the keys needs a read quorum, whatever `w` is.
         """
         keyspace = Address.path_of(address).split("/")[0]
         pages = Pages(self._cluster, scanning(address, keys=True, **key_range(prefix, None, None)), Entry.of_response, None, None)
@@ -256,14 +265,14 @@ class Methods(Queries):
                 raise ShoalError("limit", "a row is too large to be read")
             count += len(page.rows)
             keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in page.rows]
-            yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys])
+            yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys], w)
         return count
 
-    def _delete_all(self, items: list[Json]) -> Call[None]:
+    def _delete_all(self, items: list[Json], w: int | None) -> Call[None]:
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
-            results = yield from self._batch(items, "counts_again", _written)
+            results = yield from self._batch(items, "counts_again", _written, w)
             refused = [(item, result) for item, result in zip(items, results) if isinstance(result, ShoalError)]
             if len(refused) < len(items):
                 deadline = self._cluster.deadline()
@@ -316,26 +325,29 @@ class Methods(Queries):
         return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline, Entry.of_response)
 
     def _read_before_write(self, address: Address | str, deadline: float, w: int | None) -> Call[Entry]:
-        """A weak write waits half of its time for a quorum, and then goes on with what one replica has."""
+        """A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time."""
         settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
-        if w is None or w >= (settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]):
+        usual = settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]
+        is_relaxed = settings.get("quorum") == "sloppy" or (w or settings["w"]) == 1 or (w or usual) < usual
+        if not is_relaxed:
             return (yield from self._read(address, deadline))
+        request = Request("GET", f"data/{Address.path_of(address)}", can_fall_back=True)
         try:
-            return (yield from self._read(address, (time.monotonic() + deadline) / 2))
+            return (yield from self._cluster.request(request, (time.monotonic() + deadline) / 2, Entry.of_response))
         except ShoalError as error:
             if not is_retryable(error):
                 raise
         return (yield from self._read(address, deadline, 1))
 
     def _batch(
-        self, items: list[Json], repeat: Literal["reads", "counts_again"], read: Callable[[Json], T]
+        self, items: list[Json], repeat: Literal["reads", "counts_again"], read: Callable[[Json], T], w: int | None = None
     ) -> Call[list[T | ShoalError]]:
         def read_all(responses: list[Json]) -> list[T | ShoalError]:
             pairs = zip(items, responses, strict=True)
             successes = (None, "not_found") if repeat == "reads" else (None,)
             return [read(one) if one.get("code") in successes else error_of(one) for _, one in pairs]
 
-        request = Request("POST", "batch", body=encode_json(items), repeat=repeat)
+        request = Request("POST", "batch", {"w": w}, body=encode_json(items), repeat=repeat)
         return (yield from self._cluster.request(request, self._cluster.deadline(), read_all)) if items else []
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:

@@ -177,6 +177,16 @@ impl Engine {
 
     /// Does the same, and also tells whether another attempt may have been stored.
     pub(super) async fn reply_to(&self, grant: SessionGrant, call: Call) -> Result<Reply<ClientResponse>, Failure> {
+        self.reply_judged(grant, call, |result| result).await
+    }
+
+    /// Does the same, but `judge` decides which results of an attempt count as the response, and so end the request.
+    pub(super) async fn reply_judged<T>(
+        &self,
+        grant: SessionGrant,
+        call: Call,
+        judge: impl Fn(Result<ClientResponse, End>) -> Result<T, End> + Copy,
+    ) -> Result<Reply<T>, Failure> {
         let Candidates { mut targets, replicas_count } = self.routes.candidates(call.partition);
         // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch stays at one node,
         // which knows what it has sent.
@@ -197,7 +207,8 @@ impl Engine {
         }
         let send = |target: Arc<Target>, left: Left| async move {
             let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
-            self.pool.call(&target, grant, call, &left).await
+            let result = self.pool.call(&target, grant, call, &left).await;
+            judge(result)
         };
         self.drive(attempts, &candidates.targets, send).await
     }

@@ -104,8 +104,11 @@ impl Key {
     /// # Errors
     /// `stale`, `unavailable` and others: see docs/errors.md.
     pub async fn read(&self) -> Result<Snapshot, Error> {
+        self.read_with(self.options.clone()).await
+    }
+
+    async fn read_with(&self, mut options: Options) -> Result<Snapshot, Error> {
         let engine = &self.client.engine;
-        let mut options = self.options.clone();
         if options.min_ctx.is_none() {
             options.min_ctx = locked(&self.shared.seen).clone();
         }
@@ -157,7 +160,8 @@ impl Key {
         self.operate_on_current(&read, operation).await
     }
 
-    /// Reads the key for a write. A weak or sloppy write waits half of its deadline for a quorum, and then gets `None`.
+    /// Reads the key for a write. A weak or sloppy write gets `None` as soon as a node reports that it lacks a quorum,
+    /// or after half of its deadline.
     ///
     /// # Errors
     /// As for `read`.
@@ -166,7 +170,9 @@ impl Key {
             return self.read().await.map(Some);
         }
         let deadline = self.options.deadline.unwrap_or(self.client.engine.settings.deadline);
-        match Box::pin(self.deadline(deadline / 2).read()).await {
+        let can_fall_back = self.options.r != Some(1);
+        let options = Options { deadline: Some(deadline / 2), can_fall_back, ..self.options.clone() };
+        match Box::pin(self.read_with(options)).await {
             Err(error) if lacks_quorum(&error) => Ok(None),
             read => read.map(Some),
         }

@@ -20,7 +20,7 @@ use super::engine::{Call, Engine};
 use super::queues::Called;
 use super::shared_session::{BindFailure, SharedSession};
 use crate::error::Error;
-use crate::retry::Repeat;
+use crate::retry::{End, Repeat};
 use crate::session::{BoundOperation, Intent, Observed, Verdict};
 use crate::transport::Clock;
 use crate::write::{NextForm, next_form, operate};
@@ -35,6 +35,8 @@ pub(super) struct Options {
     pub(super) expires_in: Option<Duration>,
     /// Whether writes ignore the lifetime of the read that they are based on.
     pub(super) is_lifetime_new: bool,
+    /// Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
+    pub(super) can_fall_back: bool,
     /// Context that reads must include.
     pub(super) min_ctx: Option<EncodedContext>,
 }
@@ -63,9 +65,14 @@ impl Engine {
         let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx }));
         let session = self.session(deadline).await?;
         let call = Call { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
-        let response = self.send_request(session.grant(), call).await;
-        let response = response.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
-        if let ClientResponse::Got(got) = response {
+        let can_fall_back = options.can_fall_back;
+        let judge = move |result: Result<ClientResponse, End>| match result {
+            Err(End::Responded(error @ RequestError::Unavailable { .. })) if can_fall_back => Ok(Err(error)),
+            result => result.map(Ok),
+        };
+        let reply = self.reply_judged(session.grant(), call, judge).await;
+        let reply = reply.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
+        if let ClientResponse::Got(got) = reply.response.map_err(Error::Request)? {
             read(&session, &self.clock, key, got)
         } else {
             Err(not_a("object"))

@@ -11,6 +11,7 @@ mod nearest;
 mod patches;
 mod queues;
 mod watching;
+mod weak_writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
