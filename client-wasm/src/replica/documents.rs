@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
+use shoal_protocol::causality::Context;
 use shoal_protocol::client::Got;
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Actor;
 use shoal_protocol::object::{BindError, Object, Path};
-use shoal_protocol::time::Now;
+use shoal_protocol::time::{Hlc, Now};
 
 use super::journal::Record;
 use super::outbox::{Entry, PREVIEW, Stage};
@@ -80,6 +82,9 @@ impl Replica {
             if is_online {
                 entry.hlc = entry.hlc.max(found.hlc_before(&entry.operation).next_write(now.wall));
                 entry.seen.object = Seen::by(&entry.operation, entry.hlc, &found, &entry.seen.proofs)?.object;
+            } else if let Some(last) = last_date_of(session, &found).filter(|last| !last.is_implausible(now.wall)) {
+                // The session's writes came before this one, even if the clock has gone back since.
+                entry.hlc = entry.hlc.max(last.next(last.wall()));
             }
             entry.overtaken = entry.offline_write(session).overtaken(&found, got.horizon, now.wall)?;
             Ok(())
@@ -105,6 +110,14 @@ impl Replica {
             self.outbox.base_unread_on(place, &state.object);
         }
     }
+}
+
+/// Returns the latest date of what `session` has written to `object`.
+fn last_date_of(session: Actor, object: &Object) -> Option<Hlc> {
+    let own = object.context().of_actors(std::iter::once(session)).after(object.context().floor());
+    let last = object.as_read_by(&own).hlc_max();
+    // Every reader gets the sums of tombstone GC, whose dates are those of other writers.
+    (last > object.as_read_by(&Context::default()).hlc_max()).then_some(last)
 }
 
 /// Most reads for one entry. Each further one needs a change between the last read and the write.

@@ -91,6 +91,24 @@ fn an_offline_write_replaces_what_is_older_and_nothing_newer() {
     }
 }
 
+#[test]
+fn an_offline_write_replaces_the_earlier_writes_of_its_session_after_the_clock_has_gone_back() {
+    for earlier in ["append 1", "add 1", "write true"] {
+        let (mut server, mut phone, _) = holding(Conflict::Lww, "{}");
+        phone.give(Input::Release(collection("notes")));
+        phone.now.wall.0 += 30_000;
+        let operation = operation(earlier, phone.now.wall);
+        write(&mut phone, operation);
+        phone.settle(&mut server);
+
+        phone.now.wall.0 -= 25_000;
+        phone.restart(false, 0);
+        write(&mut phone, Operation::Delete);
+        phone.settle(&mut server);
+        assert_eq!(server.object(&note()).view(Conflict::Lww, phone.now.wall), View::Absent, "{earlier}");
+    }
+}
+
 /// Returns all values of `f`, with the shown one last.
 fn play(conflict: Conflict, first: &str, steps: &str, is_crowded: bool) -> String {
     let (mut server, mut phone, mut desk) =
