@@ -172,6 +172,8 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("bad_request", 2),
     ("bad_query", 2),
     ("needs_index", 2),
+    ("number_reused", 2),
+    ("number_too_early", 2),
     ("unknown_keyspace", 3),
     ("layout_refused", 5),
     ("keyspace_gone", 3),

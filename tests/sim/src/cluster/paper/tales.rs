@@ -126,7 +126,7 @@ pub fn join_with_transfer() -> String {
     story.until(|sim| sim.world.status(0).is_some_and(|status| metric(&status, "layouts") == 2));
     story.put("B", "D2", Some(&read), 2);
 
-    story.say("X pulls the partition from two of its old replicas. This is the first one:");
+    story.say("X gets the partition from its old replicas. This is the first complete exchange:");
     story.rest();
     story.tell_exchange(begin, Some("X"));
 

@@ -42,9 +42,9 @@ impl Tale {
     }
 
     /// Adds the first anti-entropy exchange since `begin` that found a difference, up to its last request about the
-    /// difference. With `by`, only an exchange that this node began counts. Later exchanges with other nodes
+    /// difference. With `with`, only an exchange of this node counts. Later exchanges with other nodes
     /// would show the same, or find nothing any more.
-    pub(super) fn tell_exchange(&mut self, begin: usize, by: Option<&str>) {
+    pub(super) fn tell_exchange(&mut self, begin: usize, with: Option<&str>) {
         let here = self.key.partition(CLASS);
         let differs = |overheard: &OverheardRequest| match &overheard.request {
             PeerRequest::Repair(RepairRequest::Page(page)) => page.partition == here,
@@ -54,14 +54,16 @@ impl Tale {
             _ => false,
         };
         let requests = self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.requests[begin..]);
-        let is_its = |overheard: &OverheardRequest| by.is_none_or(|name| self.cast[overheard.pair.0] == name);
+        let is_its = |overheard: &OverheardRequest| {
+            with.is_none_or(|name| [self.cast[overheard.pair.0], self.cast[overheard.pair.1]].contains(&name))
+        };
         let is_walk = |overheard: &&OverheardRequest| {
             is_its(overheard) && differs(overheard) && matches!(overheard.request, PeerRequest::Repair(_))
         };
         let is_refused = |overheard: &OverheardRequest| matches!(overheard.response, Some(PeerResponse::Refused(_)));
         let walks = || requests.iter().filter(is_walk);
         let is_served = |pair: &_| !walks().any(|overheard| overheard.pair == *pair && is_refused(overheard));
-        let Some(pair) = walks().map(|overheard| overheard.pair).find(is_served) else { return };
+        let pair = walks().map(|overheard| overheard.pair).find(is_served).expect("the key's partition was compared");
         let last = requests.iter().rposition(|overheard| overheard.pair == pair && differs(overheard));
         let end = begin + last.map_or(0, |last| last + 1);
         self.tell(begin..end, |overheard| overheard.pair == pair);
