@@ -18,7 +18,7 @@ use crate::id::Actor;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::patch::DOTS_MAX;
-use crate::object::{Mint, Object, Operation, Path, Totals, bind_seen};
+use crate::object::{Mint, Object, Operation, Path, Totals, TypeTag, bind_seen};
 use crate::time::WallTime;
 
 /// A write with its number within its session.
@@ -66,7 +66,28 @@ impl Numbered<'_> {
             return Err(RequestError::CounterChanged);
         }
         let mint = Mint { dot, prev: last.n, hlc: found.hlc_before(self.operation).next_write(wall), total: None };
-        Ok(bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?)
+        let mut delta = bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?;
+        if !all.is_empty() {
+            // Each write is dated by another node. At a replica that has missed the removal of the session's earlier
+            // value, that value must not win by its date.
+            for path in self.put_paths() {
+                if found.body.at(&path).is_none_or(|here| here.register.is_empty()) {
+                    delta.gone.add(&Spot { path, part: Part::Type(TypeTag::Register) }, &all);
+                }
+            }
+            delta.gone.settle(&delta.context);
+        }
+        Ok(delta)
+    }
+
+    /// Returns the places at which the operation writes a value that competes by its date.
+    fn put_paths(&self) -> Vec<Path> {
+        let is_put = |operation: &Operation| matches!(operation, Operation::Put { .. });
+        if let Operation::Patch(patch) = self.operation {
+            return patch.parts().filter(|(_, part)| is_put(part)).map(|(path, _)| path.to_vec()).collect();
+        }
+        let (path, target) = self.operation.target();
+        if is_put(target) { vec![path.into_iter().cloned().collect()] } else { Vec::new() }
     }
 
     /// Returns whether `found` has this write already, or a later one of its session.
@@ -185,6 +206,21 @@ mod tests {
         let ahead = Numbered { session: Actor::session(20_000, 2), number: 1, operation: &old, seen: None };
         let found = ahead.bind(&Object::default(), WallTime(WallTime::DAY_MS)).unwrap();
         assert!(!merge(&found, &bound(1, &new, &found).unwrap()).hlc_max().is_implausible(WallTime(0)));
+    }
+
+    #[test]
+    fn a_put_with_an_earlier_date_survives_at_a_replica_that_missed_the_delete_before_it() {
+        let plain = Operation::Put { value: Value::json("1") };
+        for put in [crate::document::merge_patch(r#"{"a": {"b": 1}}"#).unwrap(), plain] {
+            let ahead = Numbered { session: SESSION, number: 1, operation: &put, seen: None };
+            let first = ahead.bind(&Object::default(), WallTime(3_000)).unwrap();
+            let deleted = merge(&first, &bound(2, &Operation::Delete, &first).unwrap());
+            let third = bound(3, &put, &deleted).unwrap();
+
+            let mut stale = merge(&first, &third);
+            stale.prune_lww();
+            assert_eq!(merge(&stale, &deleted), merge(&deleted, &third));
+        }
     }
 
     #[test]
