@@ -161,7 +161,9 @@ impl World {
     ) {
         let bytes = codec::encode(&result);
         self.trace_event(node, "response", &bytes, || format!("{}: {result:?}", request.0));
-        let result = codec::decode(&bytes).expect("a response survives the codec");
+        // Only HTTP, which has its own encoding, tells a client that its write was made without its session.
+        let is_for_http = matches!(&result, Ok(ClientResponse::Written(written)) if written.at_least_once);
+        let result = if is_for_http { result } else { codec::decode(&bytes).expect("a response survives the codec") };
         let Some(process) = &mut self.hosts[node].process else { return };
         let mut responded = process.clients.note_response(connection, request);
         if self.mutant == Some(Mutant::RespondTwice) && request.0.is_multiple_of(50) {
