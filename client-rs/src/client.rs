@@ -12,6 +12,7 @@ mod backup;
 mod batch;
 mod builder;
 mod collections;
+mod digits;
 mod document;
 mod engine;
 mod entry;

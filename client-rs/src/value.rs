@@ -154,7 +154,7 @@ impl IntoElement for Bytes {
     }
 }
 
-fn wrong(error: impl ToString) -> Error {
+pub(crate) fn wrong(error: impl ToString) -> Error {
     Error::Value { reason: error.to_string() }
 }
 

@@ -13,6 +13,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{self, Operation, Path, Value};
 use shoal_protocol::query::FieldPath;
 
+use super::digits::json_after;
 use super::key::request_options;
 use super::operate::Options;
 use super::{Batch, Key, Snapshot};
@@ -172,7 +173,9 @@ impl Snapshot {
     /// # Errors
     /// As for [`Document::put`].
     pub async fn put_document<T: Serialize + ?Sized>(&self, document: &T) -> Result<Written, Error> {
-        self.operate(whole(document)?).await
+        let read = value::plain(self.view()).map(|read| Value::json(read.json));
+        let put = whole_write(&json_after(read.as_slice(), document)?)?;
+        self.operate(put).await
     }
 }
 

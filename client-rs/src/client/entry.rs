@@ -13,6 +13,7 @@ use shoal_protocol::object::{LeaseTerms, Operation, Path, TypeTag, Value, View};
 use shoal_protocol::time::WallTime;
 
 use super::Key;
+use super::digits::json_after;
 use super::operate::{Read, version_in};
 use crate::error::Error;
 use crate::lifetime::Lifetime;
@@ -206,7 +207,7 @@ impl Entry {
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
-        self.replace_value(value::json(value)?).await
+        self.replace_value(Value::json(json_after(&self.values, value)?)).await
     }
 
     /// Like `replace`, with a value of any content type, which can have its own expiry.

@@ -16,6 +16,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{LeaseTerms, Value, View};
 use tokio::time::sleep;
 
+use super::digits::json_after;
 use super::{Filter, Key, WatchFrom};
 use crate::error::Error;
 use crate::retry::backoff;
@@ -271,7 +272,7 @@ impl Current {
     /// # Errors
     /// `changed`, `absent` or `exists`; see `Versioned` for others.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
-        self.key.put_value(value::json(value)?, self.condition()).await
+        self.key.put_value(Value::json(json_after(self.value.as_slice(), value)?), self.condition()).await
     }
 
     /// Deletes the value if the key is still as it was read.

@@ -59,7 +59,7 @@ export class Source extends Observable {
   async find(query, options) {
     const { rows, name, ask } = this.#access;
     const checked = new Query(query, name);
-    if (await this.#mustAsk(options)) return find(ask, query, options?.signal, this.#form.remote);
+    if (await this.#mustAsk(options)) return find(ask, query, options?.signal, this.#form.remote, rows.digits);
     const page = await select(name, rows, checked, this.#form.local);
     return { ...page, complete: true, index: null, examined: rows.size, fromCache: this.state !== 'live' };
   }

@@ -3,9 +3,11 @@
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
 
+import { noteDigits, parseWithDigits, withDigits } from './digits.js';
 import { ShoalError } from './errors.js';
-import { checkJson, parse, stringify } from './json.js';
+import { checkJson, parseExact, stringify } from './json.js';
 import { Query } from './query.js';
+import { exactValues } from './terms.js';
 
 const CALL_MS = 10_000;
 const ATTEMPT_MS = 3000;
@@ -36,6 +38,8 @@ export class Nodes {
   #node = 0;
   #slots = [];
   #stamp = 0;
+  // By address: the exact value of the last read, if it has long numbers.
+  #digits = new Map();
 
   // `check` throws if no call may begin now.
   constructor(urls, token, check) {
@@ -46,6 +50,11 @@ export class Nodes {
 
   async write(operation, hedge) {
     checkJson('value', operation);
+    const read = this.#digits.get(operation.at);
+    for (const name of ['put', 'patch']) {
+      if (read && operation[name] !== undefined) operation[name] = parseExact(withDigits(stringify(operation[name]), read));
+    }
+
     const slot = this.#slots.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
     try {
@@ -90,7 +99,9 @@ export class Nodes {
     const request = { method: 'POST', headers, body: stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
     try {
       const response = await fetch(url, request);
-      const result = parse(await response.text());
+      const result = parseWithDigits(await response.text());
+      const exact = exactValues.get(result)?.[0];
+      if (operation.get && response.ok) noteDigits(this.#digits, operation.at, (exact?.record ?? exact)?.values?.[0].json);
       if (response.ok ? result[0] : result.code) return response.ok ? result[0] : result;
     } catch {
       // The response is lost, or does not come from a node.

@@ -1,9 +1,11 @@
 // Requests to a node's JSON API, for what the replica does not keep: keyspaces, collections, and queries of other rows.
 // Types and their documentation: index.d.ts.
 
+import { noteDigits, parseWithDigits } from './digits.js';
 import { ShoalError } from './errors.js';
-import { parse, stringify } from './json.js';
+import { stringify } from './json.js';
 import { PAGE_ROWS, Query } from './query.js';
+import { exactValues } from './terms.js';
 
 export async function keyspaces(options, signal) {
   return request(options, 'keyspaces', signal);
@@ -22,12 +24,13 @@ export async function collections(options, keyspace, prefix, signal) {
 }
 
 // Returns one page of a query, joined from as many as the nodes need to fill it. `ask(body, signal)` gets one of those.
-// `convert` makes a result of a row, or leaves it out.
-export async function find(ask, query, signal, convert) {
+// `convert` makes a result of a row, or leaves it out. `digits` gets the rows that have long numbers.
+export async function find(ask, query, signal, convert, digits) {
   const limit = new Query(query).limit ?? PAGE_ROWS;
   const all = { rows: [], cursor: query?.cursor, complete: true, index: null, examined: 0, fromCache: false };
   do {
     const page = await ask({ ...query, cursor: all.cursor, limit: Math.min(limit - all.rows.length, PAGE_ROWS_MAX) }, signal);
+    for (const { key, value } of (digits && exactValues.get(page)?.rows) ?? []) noteDigits(digits, key, value);
     all.rows.push(...page.rows.map(convert).filter(Boolean));
     all.cursor = page.cursor;
     all.complete &&= page.complete;
@@ -76,7 +79,7 @@ async function askEach({ urls, token }, path, signal, method, content, more) {
   for (const url of [...urls]) {
     const within = AbortSignal.any([AbortSignal.timeout(RESPONSE_TIMEOUT_MS), ...(signal ? [signal] : [])]);
     const response = await fetch(new URL(`/v1/${path}`, url), { method, headers, body: stringify(content), signal: within }).catch(() => {});
-    const body = await response?.text().then(parse).catch(() => {});
+    const body = await response?.text().then(parseWithDigits).catch(() => {});
     signal?.throwIfAborted();
     if (response?.status === 204) return;
     if (body) urls.unshift(...urls.splice(urls.indexOf(url), 1));

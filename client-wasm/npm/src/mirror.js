@@ -118,6 +118,8 @@ class Rows extends Observable {
   fetched = new Map();
   // By key: a view with the expiries that a node has shown last, also in a query (`documents.js`).
   lifetimes = new Map();
+  // By key: the exact value that a query of nodes has shown, if it has long numbers (`digits.js`).
+  digits = new Map();
   // Whether the leading tab has reported the collection.
   isTold = false;
   // Whether the whole collection has arrived once. Then a key without a row does not exist.

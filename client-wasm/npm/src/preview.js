@@ -1,6 +1,7 @@
 // Computes the effect of this tab's write on a view. It is shown until the leading tab reports or refuses the
 // write.
 
+import { parseWithDigits } from './digits.js';
 import { number, stringify } from './json.js';
 import { editedAs, encoded } from './object.js';
 import { inOrder } from './terms.js';
@@ -51,7 +52,7 @@ const EDITS = {
 };
 
 const CHANGES = {
-  put: (_, value, { expiresAt }) => [{ type: 'register', value: [value], expiresAt }],
+  put: (_, value, { form, text, expiresAt }) => [{ type: 'register', value: form === 'json' ? parseWithDigits(`[${text}]`) : [value], expiresAt }],
   delete: () => [],
   patch: patched,
   enable: (view) => changed(view, 'flag', true),

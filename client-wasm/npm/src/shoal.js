@@ -8,6 +8,7 @@ import { collections, keyspaces, pathOf, request } from './http.js';
 import { Engine } from './engine.js';
 import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
+import { exactAt, memberAt, withDigits } from './digits.js';
 import { Documents } from './documents.js';
 import { groupsOf } from './groups.js';
 import { checkName } from './handles.js';
@@ -214,6 +215,7 @@ export class Shoal extends Observable {
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
         const fetched = new Reading(await this.#request('fetch', [keyspace, name, key], signal));
         rows.fetched.set(key, fetched);
+        rows.digits.delete(key);
         return fetched;
       },
       // The context is that of the reading that this tab shows. The leading tab may have newer content, which the write must
@@ -221,6 +223,12 @@ export class Shoal extends Observable {
       write: (change, check) => {
         const { context } = reading(change.key) ?? rows.fetched.get(change.key) ?? {};
         const write = { keyspace, collection: name, path: [], context, conflict: this.#keyspaces.get(keyspace)?.conflict, ...change };
+        const kept = (text, path) => {
+          const read = [reading(write.key), rows.fetched.get(write.key)].map((one) => exactAt(one?.view, path));
+          return withDigits(text, [read, !rows.isComplete && memberAt(rows.digits.get(write.key), path)]);
+        };
+        if (write.form === 'json') write.text = kept(write.text, write.path);
+        if (write.what === 'patch') for (const part of write.text) if (part[1] === 'json') part[2] = kept(part[2], part[3]);
         check?.(write);
         return this.#write(write);
       },

@@ -38,6 +38,35 @@ test('what is not plain JSON is refused at any depth', async () => {
   assert.deepEqual(await documents.get('a'), { ...plain, bare: {}, foreign: { a: [{}] } });
 });
 
+test('a number that is written back unchanged keeps its digits', async () => {
+  const [a, b] = ['0.10000000000000000001', '0.10000000000000000002'];
+  const before = `{"changed":${a},"kept":${a},"list":[7,${a},${b},{"tiny":1e-400}]}`;
+  const wanted = `{"changed":0.2,"kept":${a},"list":[${a},${b},{"tiny":1e-400}],"new":0.1}`;
+  const change = (read) => ({ ...read, changed: 0.2, list: read.list.filter((one) => one !== 7), new: 0.1 });
+  const remote = (path) => db.documents(path, { keep: false });
+  const ways = {
+    'docs/digits:twice': async (path) => {
+      const documents = db.documents(path);
+      await documents.find();
+      documents.insert(await documents.get('a'));
+      await documents.update('a', change(await documents.get('a'))).acked;
+    },
+    'docs/digits:fetched': async (path) => remote(path).insert(change(await remote(path).get('a'))).acked,
+    'docs/digits:found': async (path) => remote(path).update('a', change((await remote(path).find()).rows[0])).acked,
+    'app/digits': async (path) => {
+      const register = db.collection(path).register('a');
+      await register.put(change(await register.get())).acked;
+    },
+    'core/digits': (path) => versioned(db, `${path}/a`).update(change),
+  };
+  for (const [path, rewrite] of Object.entries(ways)) {
+    await cluster.run(['put', `${path}/a`, before, ...(path.startsWith('docs') ? ['--document'] : [])]);
+    await rewrite(path);
+    const shown = await (await fetch(new URL(`/v1/data/${path}/a?as=document`, cluster.url(0)))).text();
+    assert.ok(shown.includes(wanted), `${path}: ${shown}`);
+  }
+});
+
 test('a replica in memory sends its writes before it closes', async () => {
   for (const isAwaited of [true, false]) {
     const script = connect();
