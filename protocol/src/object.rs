@@ -44,6 +44,7 @@ mod operation;
 mod patch;
 mod projection;
 mod register;
+mod removed;
 mod reset;
 mod validate;
 mod value;

@@ -61,7 +61,7 @@ pub struct QuotaInfo {
     pub fullest: Option<QuotaScope>,
     /// How many keyspaces or collections are known to have reached the limit; at most 1, except for a pattern.
     pub exceeded: u64,
-    /// The bytes of deleted keys, which are not part of the use; for a pattern, the most in one measured collection.
+    /// The bytes of deleted keys and removed parts, which are not part of the use; for a pattern, the most in one measured collection.
     pub deleted_bytes: u64,
 }
 
@@ -88,9 +88,9 @@ pub struct UsageRequest {
 /// The bytes of the rows of a subtree, or of some of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubtreeBytes {
-    /// The rows that count against a quota.
+    /// The bytes that count against a quota.
     pub live: u64,
-    /// The rows for which [`is_deleted`] holds.
+    /// The rows for which [`is_deleted`] holds, and the [`Object::removed_bytes`] of the others.
     pub deleted: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Binary format of values in the databases: sealed values and rows.
 //!
 //! Shape: a sealed value is a checksum (8 bytes, over kind, key and body) and the body. The body of a row is
-//! flags (1), lsn (8), the end (8) if there is one, and the packed object. In a *long* row, whose plain object exceeds a
+//! flags (1), lsn (8), the end (8) and the removed length (4) if there are any, and the packed object. In a *long* row, whose plain object exceeds a
 //! page, these precede the object: digest (16), plain length (4), length (4) and checksum (8) of its pieces. Integers
 //! are big-endian.
 //! Invariant: the checksum covers the key, so a value stored under another key counts as damaged. redb does
@@ -81,6 +81,8 @@ pub(crate) struct RowSize {
     pub(crate) plain: usize,
     /// Whether reads show nothing of the object, so that quotas do not charge these bytes.
     pub(crate) is_deleted: bool,
+    /// The part of `plain` that quotas do not charge in any other row: `Object::removed_bytes`.
+    pub(crate) removed: u32,
 }
 
 /// An object as it is stored: its pieces, if the row is long and has any, followed by its tail.
@@ -97,7 +99,7 @@ pub(crate) struct Packed<'a> {
 impl RowSize {
     /// Returns the size of the row that `value` has decoded to. Of an unreadable row, only the value counts.
     pub(crate) fn of(row: Option<&Row<'_>>, value: &[u8]) -> Self {
-        row.map_or(Self { stored: value.len(), plain: value.len(), is_deleted: false }, |row| row.size)
+        row.map_or(Self { stored: value.len(), plain: value.len(), is_deleted: false, removed: 0 }, |row| row.size)
     }
 }
 
@@ -106,6 +108,7 @@ impl<'a> Row<'a> {
     pub(crate) fn encode(&self, key: &[u8]) -> Vec<u8> {
         let Packed { is_compressed, pieces_bytes, pieces_sum, tail } = self.packed;
         let end = self.ends_at.map(|at| at.0.to_be_bytes());
+        let removed = (self.size.removed > 0).then_some(self.size.removed.to_be_bytes());
         let long = self.digest.map_or_else(Vec::new, |digest| {
             let lens = [self.size.plain, pieces_bytes].map(|len| u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
             [&digest.0.to_be_bytes(), lens.as_flattened(), &pieces_sum.to_be_bytes()].concat()
@@ -114,16 +117,20 @@ impl<'a> Row<'a> {
             | (u8::from(end.is_some()) * HAS_END)
             | (u8::from(is_compressed) * COMPRESSED)
             | (u8::from(self.digest.is_some()) * LONG)
-            | (u8::from(self.size.is_deleted) * DELETED);
-        seal(SealedKind::Row, key, &[&[flags], &self.lsn.0.to_be_bytes(), end.as_slice().as_flattened(), &long, tail])
+            | (u8::from(self.size.is_deleted) * DELETED)
+            | (u8::from(removed.is_some()) * HAS_REMOVED);
+        let (end, removed) = (end.as_slice().as_flattened(), removed.as_slice().as_flattened());
+        seal(SealedKind::Row, key, &[&[flags], &self.lsn.0.to_be_bytes(), end, removed, &long, tail])
     }
 
     /// Decodes a row; `None` if it is damaged.
     pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let rest = &mut unseal(SealedKind::Row, key, value)?;
-        let [flags] = take(rest).filter(|[flags]| *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED)?;
+        let [flags] =
+            take(rest).filter(|[flags]| *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED | HAS_REMOVED)?;
         let lsn = Lsn(u64::from_be_bytes(take(rest)?));
         let ends_at = if flags & HAS_END == 0 { None } else { Some(WallTime(u64::from_be_bytes(take(rest)?))) };
+        let removed = if flags & HAS_REMOVED == 0 { 0 } else { u32::from_be_bytes(take(rest)?) };
 
         let mut packed = Packed { is_compressed: flags & COMPRESSED != 0, pieces_bytes: 0, pieces_sum: 0, tail: rest };
         let (mut digest, mut plain) = (None, rest.len());
@@ -136,7 +143,8 @@ impl<'a> Row<'a> {
         } else if packed.is_compressed {
             plain = get_frame_content_size(rest).ok()??.try_into().ok()?;
         }
-        let size = RowSize { stored: value.len() + packed.pieces_bytes, plain, is_deleted: flags & DELETED != 0 };
+        let size =
+            RowSize { stored: value.len() + packed.pieces_bytes, plain, is_deleted: flags & DELETED != 0, removed };
         Some(Self { lsn, partial: flags & PARTIAL != 0, ends_at, size, digest, packed })
     }
 }
@@ -170,7 +178,8 @@ const HAS_END: u8 = 2;
 const COMPRESSED: u8 = 4;
 const LONG: u8 = 8;
 const DELETED: u8 = 16;
-/// Most bytes before the object of a short row.
+const HAS_REMOVED: u8 = 32;
+/// Most bytes before the object of a short row, without its removed length.
 pub(crate) const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 8 + 8;
 /// Bytes that a long row has in addition.
 pub(crate) const LONG_HEAD_BYTES: usize = 16 + 4 + 4 + 8;
@@ -182,7 +191,7 @@ mod tests {
     #[test]
     fn a_row_with_a_flipped_bit_or_under_another_key_is_damaged() {
         let packed = Packed { is_compressed: true, pieces_bytes: 100, pieces_sum: 7, tail: b"tail" };
-        let size = RowSize { stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 104, plain: 500, is_deleted: true };
+        let size = RowSize { stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 108, plain: 500, is_deleted: true, removed: 7 };
         let row =
             Row { lsn: Lsn(5), partial: false, ends_at: Some(WallTime(9)), size, digest: Some(Digest(3)), packed };
         let sealed = row.encode(b"key");

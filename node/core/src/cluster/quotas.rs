@@ -2,7 +2,7 @@
 //!
 //! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which all workers share, and which
 //! `rounds` of measurements keep current. A write to a keyspace without quotas takes no lock.
-//! Only live rows count against a limit. The `throttle` bounds the deleted ones.
+//! Only live data counts against a limit. The `throttle` bounds deleted rows, and the removed parts of live ones.
 //! Source: docs/design/quotas.md. Units: uncompressed bytes of the keys and objects of one replica.
 //! Invariants: no write waits for a measurement. Only the side that admits a write checks it.
 
@@ -88,7 +88,7 @@ impl Quotas {
             if let Some(Excess { error, is_far }) = excess {
                 let revives = is_live(&merged) && !is_live(current);
                 let marked = if frees { current.weight_marked_by(delta) } else { 0 };
-                let shrinks = || !revives && merged.encode().len() <= current.encode().len() + marked;
+                let shrinks = || !revives && growth_bytes(current, &merged) <= marked;
                 // Concurrent replacements become siblings, so they could grow an object without end.
                 let may_pass = !is_far || frees || delta.is_removal() && shrinks();
                 let is_admitted = may_pass && (delta.is_small_removal() || shrinks());
@@ -104,8 +104,8 @@ impl Quotas {
 
         // This must not exceed the true growth, or a write could be refused below its limit.
         let growth = if current.context().is_empty() {
-            if is_live(delta) { (key_bytes + delta.encode().len()) as i64 } else { 0 }
-        } else if delta.is_removal() {
+            if is_live(delta) { (key_bytes + live_bytes(delta, delta.encode().len())) as i64 } else { 0 }
+        } else if delta.is_removal() || delta.has_removed_parts() {
             i64::MIN
         } else {
             (delta.weight() as i64 - current.weight() as i64).min(0)
@@ -128,7 +128,7 @@ impl Quotas {
 
     /// Notes a delta that another replica has admitted. A removal may have undone what this node has admitted.
     pub(crate) fn note_merged(&self, now: Instant, key: &RowKey, delta: &Object) {
-        if self.limits.contains_key(&key.keyspace()) && delta.is_removal() {
+        if self.limits.contains_key(&key.keyspace()) && (delta.is_removal() || delta.has_removed_parts()) {
             let limits = self.limits_of(&key.place());
             self.ledger().grow(now, &limits, i64::MIN);
         }
@@ -248,6 +248,16 @@ impl Quotas {
     fn ledger(&self) -> MutexGuard<'_, UsageLedger> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the growth of an object or that of its live data, whichever is greater.
+fn growth_bytes(old: &Object, new: &Object) -> usize {
+    let (before, after) = (old.encode().len(), new.encode().len());
+    after.saturating_sub(before).max(live_bytes(new, after).saturating_sub(live_bytes(old, before)))
+}
+
+fn live_bytes(object: &Object, encoded_bytes: usize) -> usize {
+    encoded_bytes - object.removed_bytes(encoded_bytes)
 }
 
 /// A use is far above its limit at twice the limit, but not before one value of the largest size is too much.

@@ -5,7 +5,7 @@ use shoal_protocol::client::{DataRequest, KeyspaceKind, KeyspaceLayout, Keyspace
 use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::error::{Quota, RequestError};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Conflict, Operation, Value};
+use shoal_protocol::object::{Conflict, Element, Operation, Value};
 use shoal_protocol::quota::QuotaRequest;
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
@@ -174,4 +174,33 @@ fn deleted_and_expired_keys_use_no_quota_in_any_kind_of_keyspace() {
         stage.operate(0, keyspace, 9, Operation::Put { value: value() }).unwrap();
     }
     stage.decide(0, core, 9, put()).unwrap().unwrap();
+}
+
+#[test]
+fn removed_elements_marks_and_reset_counters_of_a_live_document_use_no_quota() {
+    let mut stage = Stage::new(3);
+    let app = stage.create_as("app", USUAL);
+    let edit = |stage: &mut Stage, field: &str, operation| {
+        stage.operate(0, app, 0, Operation::MapUpdate { field: field.into(), operation: Box::new(operation) }).unwrap();
+    };
+    let names: Vec<String> = (0..30).map(|n| format!("{n:097}")).collect();
+    edit(&mut stage, "list", Operation::Put { value: Value::json(format!("{:?}", &names[..20])) });
+    for name in &names[..10] {
+        edit(&mut stage, name, Operation::CounterAdd { by: 1 });
+    }
+    set(&mut stage, 0, "app", Some(2_000));
+    await_use(&mut stage, &[0, 1, 2], 3);
+
+    // Ten of these hide an element, and ten marks are idle.
+    for name in &names[10..] {
+        edit(&mut stage, "list", Operation::SetRemove { element: Element::Text(name.as_str().into()) });
+    }
+    await_use(&mut stage, &[0, 1, 2], 2);
+    for name in &names[..10] {
+        edit(&mut stage, name, Operation::CounterReset);
+    }
+    await_use(&mut stage, &[0, 1, 2], 1);
+    stage.pause(60);
+    assert!(stage.quotas(0, QuotaRequest::List)[0].deleted_bytes > 4_000);
+    edit(&mut stage, "more", Operation::Put { value: value() });
 }

@@ -43,6 +43,13 @@ fn write(n: u64, bytes: usize, seen: &Object) -> Object {
     bind(&operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None }, seen).unwrap()
 }
 
+/// Returns the delta of a patch of one field.
+fn patch(actor: u64, parts: Vec<Operation>, seen: &Object) -> Object {
+    let parts = parts.into_iter().map(|part| (vec!["tags".to_owned()], part)).collect();
+    let mint = Mint { dot: Dot { actor: Actor(actor), n: 256 }, prev: 0, hlc: Hlc(actor), total: None };
+    bind(&Operation::Patch(Patch::new(parts).unwrap()), &mint, seen).unwrap()
+}
+
 #[test]
 fn all_enclosing_quotas_apply_and_an_own_quota_replaces_the_pattern() {
     let quotas = quotas(&[("app", 1), ("app/*", 2), ("app/user:*", 3), ("app/user:ada", 4)]);
@@ -84,11 +91,6 @@ fn far_above_a_quota_a_delete_cannot_leave_much_more_than_it_removes() {
 
 #[test]
 fn a_full_quota_admits_the_removal_of_the_elements_that_an_array_shows() {
-    let patch = |actor, parts: Vec<Operation>, seen: &Object| {
-        let parts = parts.into_iter().map(|part| (vec!["tags".to_owned()], part)).collect();
-        let mint = Mint { dot: Dot { actor: Actor(actor), n: 256 }, prev: 0, hlc: Hlc(actor), total: None };
-        bind(&Operation::Patch(Patch::new(parts).unwrap()), &mint, seen).unwrap()
-    };
     let removals = |from: i64, to: i64| -> Vec<Operation> {
         (from..to).map(|n| Operation::SetRemove { element: Element::Int(n) }).collect()
     };
@@ -104,6 +106,19 @@ fn a_full_quota_admits_the_removal_of_the_elements_that_an_array_shows() {
     };
     assert_eq!(admitted(10_000), [true, true, true, false]);
     assert_eq!(admitted(10_000 + FAR_BYTES_MIN), [true, true, false, false]);
+}
+
+#[test]
+fn removed_elements_are_residue_and_make_no_room_in_a_full_quota() {
+    let put = |count| vec![Operation::Put { value: Value::json(format!("{:?}", vec![1; count])) }];
+    let written = patch(1, put(1_000), &Object::default());
+    let stored = merge(&written, &patch(2, vec![Operation::SetRemove { element: Element::Int(1) }], &written));
+    assert!([&written, &stored].iter().all(|object| residue_bytes(&key(), object) > 3_000));
+
+    let quotas = quotas(&[("app/c", 10_000)]);
+    quotas.note_totals(NOW, &[(subtree("c"), live(10_000))]);
+    let admitted = [&written, &stored].map(|row| quotas.admit(NOW, &key(), row, &patch(3, put(500), row)).is_ok());
+    assert_eq!(admitted, [true, false]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Bounds the deleted keys of a subtree, which its quota does not charge.
+//! Bounds the deleted keys of a subtree and the removed parts of its live ones, which its quota does not charge.
 //!
 //! Shape: deleted keys are free up to an *allowance*. Beyond it, a leaky bucket limits the growth of *residue*: the bytes
-//! that a delete could leave behind. Tombstone GC limits their age, so a rate limits their sum.
+//! that a delete could leave behind. Tombstone GC limits the age of most, so a rate limits their sum.
 //! Source: docs/design/quotas.md#deleted-keys.
 //! Invariant: each refusal names a delay, and ends without an operator or tombstone GC.
 
@@ -73,7 +73,8 @@ impl Quotas {
     }
 }
 
-/// Returns the bytes of a row without those of its live values; 0 if there is no row.
+/// Returns the bytes of a row without those of its live values; 0 if there is no row. An array that can be edited counts,
+/// because it stays when its elements are removed.
 pub(super) fn residue_bytes(key: &RowKey, object: &Object) -> usize {
     if *object == Object::default() {
         return 0;
@@ -81,7 +82,9 @@ pub(super) fn residue_bytes(key: &RowKey, object: &Object) -> usize {
     let mut bytes = key.as_bytes().len() + object.encode().len();
     if !is_deleted(object, key.keyspace()) {
         for piece in object.live() {
-            if let Content::Value(value, _) = piece.content {
+            if let Content::Value(value, _) = piece.content
+                && (piece.path.is_empty() || value.elements().is_none())
+            {
                 bytes = bytes.saturating_sub(value.bytes.len());
             }
         }

@@ -231,7 +231,9 @@ impl<'k, 'v> Beneath<'k, 'v> {
         // The unreadable part of a row may have a later value.
         let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
         let is_deleted = quota::is_deleted(&self.object, key.keyspace());
-        let new = NewRow { lsn, digest, object: bytes, partial, is_deleted, ends_at };
+        let removed = if is_deleted { 0 } else { self.object.removed_bytes(bytes.len()) };
+        let removed = u32::try_from(removed).unwrap_or(u32::MAX);
+        let new = NewRow { lsn, digest, object: bytes, partial, is_deleted, removed, ends_at };
         let (value, size) = objects.put(key, &new, self.value)?;
         let totals = [before, Totals::of_row(key, digest, size, partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);

@@ -55,6 +55,7 @@ pub(super) struct NewRow<'a> {
     pub(super) object: &'a [u8],
     pub(super) partial: bool,
     pub(super) is_deleted: bool,
+    pub(super) removed: u32,
     pub(super) ends_at: Option<WallTime>,
 }
 
@@ -133,19 +134,20 @@ impl<'txn> Objects<Bytes<'txn>> {
         new: &NewRow<'_>,
         old: Option<&[u8]>,
     ) -> Result<(Vec<u8>, RowSize), StoreFailure> {
-        let NewRow { lsn, digest, object, partial, is_deleted, ends_at } = *new;
+        let NewRow { lsn, digest, object, partial, is_deleted, removed, ends_at } = *new;
         let compressed = self.codec.compress(&self.dictionaries, key, object)?;
         let (key, bytes) = (key.as_bytes(), compressed.as_deref().unwrap_or(object));
         old.map_or(Ok(()), |old| self.remove(key, old))?;
 
-        let fits = |len: usize| key.len() + HEAD_BYTES_MAX + len <= pieces::LEAF_BYTES;
+        let head_bytes = HEAD_BYTES_MAX + usize::from(removed > 0) * size_of::<u32>();
+        let fits = |len: usize| key.len() + head_bytes + len <= pieces::LEAF_BYTES;
         let is_long = !fits(object.len());
         let has_pieces = is_long && !fits(LONG_HEAD_BYTES + bytes.len());
         let pieces_bytes = if has_pieces { pieces::put(&mut self.pieces, key, bytes)? } else { 0 };
         let (pieces, tail) = bytes.split_at(pieces_bytes);
 
         let packed = Packed { is_compressed: compressed.is_some(), pieces_bytes, pieces_sum: xxh3_64(pieces), tail };
-        let size = RowSize { stored: 0, plain: object.len(), is_deleted };
+        let size = RowSize { stored: 0, plain: object.len(), is_deleted, removed };
         let value = Row { lsn, partial, ends_at, size, digest: is_long.then_some(digest), packed }.encode(key);
         let stored = value.len() + pieces_bytes;
         Ok((value, RowSize { stored, ..size }))

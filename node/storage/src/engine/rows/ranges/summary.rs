@@ -17,7 +17,7 @@ pub(crate) struct Totals {
     pub(crate) sum: u128,
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
-    /// The part of `bytes` in rows of which reads show nothing.
+    /// The part of `bytes` in rows of which reads show nothing, and in the removed parts of the others.
     pub(crate) deleted_bytes: u64,
     /// Rows that are unreadable, or replaced an unreadable one.
     pub(crate) damaged: u64,
@@ -37,7 +37,7 @@ impl Totals {
 
     pub(crate) fn of_row(key: &RowKey, digest: Digest, size: RowSize, is_partial: bool) -> Self {
         let bytes = (key.as_bytes().len() + size.plain) as u64;
-        let deleted_bytes = if size.is_deleted { bytes } else { 0 };
+        let deleted_bytes = if size.is_deleted { bytes } else { u64::from(size.removed) };
         Self { sum: digest.0, rows: 1, bytes, deleted_bytes, damaged: is_partial.into() }
     }
 
