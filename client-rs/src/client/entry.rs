@@ -85,6 +85,13 @@ impl Snapshot {
         self.view == View::Absent
     }
 
+    /// Returns whether the field at `path` has additions, or added or removed elements. They would also apply to a number or an
+    /// array that is added there as a sibling.
+    #[must_use]
+    pub fn has_edits(&self, path: &[String]) -> bool {
+        self.observed().object.has_edits(path)
+    }
+
     /// Returns the causal context of the read. Other reads can use it with `consistent_with`.
     #[must_use]
     pub const fn context(&self) -> &EncodedContext {

@@ -89,6 +89,9 @@ pub(crate) struct Args {
     /// Add values beside the present ones instead of replacing them. Under `lww`, the imported value wins all the same.
     #[arg(long)]
     as_siblings: bool,
+    /// Acks to wait for in each write [default: the keyspace's].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    w: Option<u8>,
     /// Stop at the first line that cannot be imported. Some of the following lines may already have been
     /// imported.
     #[arg(long)]
@@ -121,6 +124,9 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
             args.keyspace
         )));
     }
+    if args.w.is_some() && keyspace.info().spec.kind.has_versions() {
+        return Err(Failure::usage("a consistent keyspace always waits for a majority").hint("omit --w"));
+    }
     // A consistent keyspace keeps each document as one value.
     args.documents &= !keyspace.info().spec.kind.has_versions();
 
@@ -135,6 +141,7 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     import.applier.without_expiry = args.without_expiry;
     import.applier.counters = if args.documents { Counters::Set } else { Counters::Add };
     import.applier.has_records = args.input.columns.keys.is_empty();
+    import.applier.w = args.w;
     import.is_strict = args.strict;
     import.applier.values = if args.documents {
         ValuesAs::Documents

@@ -19,6 +19,12 @@ use crate::object::{Conflict, Element, Object, Value};
 use crate::time::{Hlc, WallTime};
 
 impl Object {
+    /// Returns whether the field at `path` has edits, which apply to each number or array that does not replace them.
+    #[must_use]
+    pub fn has_edits(&self, path: &[String]) -> bool {
+        self.body.at(path).is_some_and(|field| field.counter.is_live() || field.has_element_edits())
+    }
+
     /// Returns whether `delta` adds to a counter cell that has expired, without resetting it. The cell would get a new date, and
     /// its earlier additions would count again.
     #[must_use]

@@ -313,9 +313,7 @@ impl Operation {
     /// Returns whether the replica that binds the operation must know `found`, the result of its read.
     #[must_use]
     pub fn depends_on(&self, found: &Object, conflict: Conflict) -> bool {
-        let has_edits =
-            |path: &Path| found.body.at(path).is_some_and(|field| field.counter.is_live() || field.has_element_edits());
-        self.removes_seen(conflict) || self.parts().iter().any(|(path, part)| part.puts_base() && has_edits(path))
+        self.removes_seen(conflict) || self.parts().iter().any(|(path, part)| part.puts_base() && found.has_edits(path))
     }
 
     fn puts_base(&self) -> bool {

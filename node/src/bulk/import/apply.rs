@@ -27,7 +27,7 @@ use tokio::time::sleep;
 use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use super::ledger::{ImportProgress, Ledger};
 use super::merged::{exceeds_alone, has_several_types};
-use super::plan::{Counters, ImportStep, ValuesAs, is_blind, steps};
+use super::plan::{Counters, ImportStep, ValuesAs, is_blind, siblings, steps};
 use super::refusal::{Tried, coded, is_forbidden, may_pass, note_error};
 use super::{RETRY_FOR, documents, expiry};
 use crate::connection::Connect;
@@ -43,6 +43,8 @@ pub(super) struct Applier<'a> {
     pub(super) values: ValuesAs,
     /// The condition of writes to a consistent keyspace.
     pub(super) condition: Condition,
+    /// Acks that each write waits for; `None` for the keyspace's.
+    pub(super) w: Option<u8>,
     pub(super) without_expiry: bool,
     /// When the backup began. Values that had expired by then are from earlier backups, and may have been deleted.
     pub(super) saved_at: WallTime,
@@ -80,6 +82,7 @@ impl<'a> Applier<'a> {
             counters: Counters::Add,
             values: ValuesAs::Replacements,
             condition: Condition::Always,
+            w: None,
             without_expiry: false,
             saved_at: WallTime(0),
             is_restore: false,
@@ -254,7 +257,7 @@ impl<'a> Applier<'a> {
             None => self.keyspace.key(record.key.clone())?,
         };
         let place = key.address().place(self.keyspace.info().id);
-        Ok((key, place))
+        Ok((if let Some(w) = self.w { key.w(w) } else { key }, place))
     }
 
     /// Tries to apply every line, in order.
@@ -275,7 +278,12 @@ impl<'a> Applier<'a> {
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
             match self.values.record_steps(&open.line.record, there(at), conflict, open.line.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
-                Ok(steps) => {
+                Ok(mut steps) => {
+                    if self.values == ValuesAs::Siblings {
+                        let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());
+                        steps =
+                            siblings::beside(steps, there(at), |path| read.is_some_and(|read| read.has_edits(path)));
+                    }
                     for step in steps.into_iter().filter(|step| !(step.is_hidden && open.omits_hidden)) {
                         stages.entry(step.stage).or_default().push((at, step));
                     }
@@ -318,7 +326,7 @@ impl<'a> Applier<'a> {
         Ok(results.collect())
     }
 
-    /// Reads the keys of the lines that are not blind.
+    /// Reads the keys of the lines that are not blind. Without a quorum, a weak import takes what one replica has.
     async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
         let to_read: Vec<usize> = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
@@ -326,7 +334,18 @@ impl<'a> Applier<'a> {
         for at in to_read.iter() {
             batch.read(&lines[*at].key);
         }
-        for (at, response) in to_read.into_iter().zip(send(batch).await?) {
+        let is_weak = self.w.is_some() && self.keyspace.info().spec.is_relaxed_write(self.w, None);
+        let (failed, mut responses): (Vec<_>, Vec<_>) =
+            to_read.into_iter().zip(send(batch).await?).partition(|(_, response)| {
+                is_weak && response.as_ref().is_err_and(|error| matches!(error.code(), "unavailable" | "timeout"))
+            });
+
+        let mut batch = self.client.batch();
+        for (at, _) in &failed {
+            batch.read(&lines[*at].key.r(1));
+        }
+        responses.extend(failed.into_iter().map(|(at, _)| at).zip(send(batch).await?));
+        for (at, response) in responses {
             match response {
                 Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),
                 Ok(BatchResponse::Written(_)) => {

@@ -5,6 +5,8 @@
 //! not written. Only `--documents` replaces whole documents.
 //! Invariant: the types and siblings of a key or field are written in the record's order, because reads show the latest one.
 
+pub(super) mod siblings;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -39,22 +41,6 @@ impl<'a> ImportStep<'a> {
         let path: Path = self.path.iter().map(|field| (*field).to_owned()).collect();
         nested::wrap(&path, self.innermost.clone())
     }
-
-    /// Returns this step so that it replaces no sibling in `there`; `None` if its value is one of them.
-    fn beside(self, there: &View) -> Option<Self> {
-        let (Operation::Replace { value } | Operation::AddSibling { value }) = &self.innermost else {
-            return Some(self);
-        };
-        let views = self.path.iter().try_fold(types_of(there), |views, field| {
-            let found =
-                views.iter().find_map(|view| if let View::Map(fields) = view { fields.get(*field) } else { None });
-            found.map(Vec::as_slice)
-        });
-        let has_value = |view: &View| matches!(view, View::Register { values } if values.contains(value));
-        let is_there = views.unwrap_or_default().iter().any(has_value);
-        let innermost = Operation::AddSibling { value: value.clone() };
-        (!is_there).then_some(Self { innermost, ..self })
-    }
 }
 
 /// The effect of a record on an existing counter.
@@ -71,7 +57,7 @@ pub(crate) enum Counters {
 pub(super) enum ValuesAs {
     /// Each replaces the present values of its register.
     Replacements,
-    /// The present values of registers stay.
+    /// The present values of registers stay; `siblings::beside` adapts the steps to that.
     Siblings,
     /// A map that has only values replaces all that its key holds.
     Documents,
@@ -132,10 +118,7 @@ impl ValuesAs {
         {
             return Ok(steps);
         }
-        Ok(steps
-            .into_iter()
-            .filter_map(|step| if self == Self::Siblings { step.beside(there) } else { Some(step) })
-            .collect())
+        Ok(steps)
     }
 }
 
@@ -321,7 +304,6 @@ impl<'a> Planner<'a> {
         }
 
         // A new date needs no replacement, unless the values may include edits, which would apply once more.
-        let is_base = |value: &Value| value.integer().is_some() || value.elements().is_some();
         let is_repeated = is_equal && (path.is_empty() || !values.iter().any(is_base));
         for (at, value) in values.iter().cloned().enumerate() {
             let operation = match self.conflict {
@@ -372,6 +354,10 @@ fn as_base_of(value: &Value, edits: &View) -> Option<View> {
         View::Set(_) => value.elements().map(View::Set),
         View::Absent | View::Register { .. } | View::Flag(_) | View::Map(_) | View::Conflict(_) => None,
     }
+}
+
+fn is_base(value: &Value) -> bool {
+    value.integer().is_some() || value.elements().is_some()
 }
 
 fn values_in(types: &[View]) -> Option<&[Value]> {

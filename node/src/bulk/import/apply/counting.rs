@@ -43,7 +43,7 @@ impl Applier<'_> {
                 let known = self.ledger().counted(id).cloned();
                 match known {
                     Some(Counted::Done) => {}
-                    Some(Counted::Bound(bound)) => sending.push((*at, *id, *bound)),
+                    Some(Counted::Bound(bound)) => sending.push((*at, *id, BoundOperation { w: self.w, ..*bound })),
                     None => match self.bind(&lines[*at].place, &step.operation()).await? {
                         Ok(bound) => {
                             fresh.push((*id, bound.clone()));
@@ -91,7 +91,7 @@ impl Applier<'_> {
         for _ in 0..SESSIONS_TRIED {
             let mut over = None;
             if let Some(session) = self.counting.borrow_mut().as_mut() {
-                let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
+                let intent = Intent { place, spec, operation, observed, w: self.w, quorum: None };
                 match session.bind(now, &intent) {
                     Ok(bound) => {
                         // No operation in the ledger is taken out of the totals, so the next one need not wait for its outcome.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use shoal_e2e::stepped::Stepped;
 
 use super::program::Dev;
+use super::servers::Servers;
 
 /// Returns records of all types, one of which has a key that is not UTF-8.
 pub(super) fn records() -> String {
@@ -216,4 +217,45 @@ fn invalid_lines_are_reported_by_number_and_valid_ones_are_imported() {
     let strict = dev.run(&["import", "cache", &file, "--strict"]);
     strict.fails("import", 1);
     assert!(strict.err.contains("line 1 was not imported") && !strict.err.contains("line 2"), "{}", strict.err);
+}
+
+#[test]
+fn the_edits_of_a_field_do_not_apply_to_an_imported_sibling() {
+    let dev = Dev::start_one();
+    let record = |fields: &Value| {
+        let each = fields.as_object().unwrap().iter().map(|(name, values)| {
+            let values: Value = values.as_array().unwrap().iter().map(|one| json!({ "json": one })).collect();
+            (name.clone(), json!({ "type": "register", "values": values }))
+        });
+        json!({ "collection": "c", "key": "k", "type": "map", "value": each.collect::<Value>() })
+    };
+    let import = |fields: &Value| {
+        dev.place.run_with(&["import", "app", "--as-siblings"], record(fields).to_string().as_bytes()).ok();
+    };
+    import(&json!({ "n": [10, 30], "tags": [["a", "b"]] }));
+    dev.run(&["patch", "app/c/k", "--add", "n=-3", "--set-remove", "tags=a", "--set-remove", "new=a"]).ok();
+
+    let wanted = record(&json!({ "n": [7, 27, 20], "tags": [["b"], ["a"]], "new": [["a"]] }));
+    for _ in 0..2 {
+        import(&json!({ "n": [20], "tags": [["a"]], "new": [["a"]] }));
+        let shown: Value = serde_json::from_str(&dev.run(&["export", "app"]).ok()).unwrap();
+        assert_eq!(shown["value"], wanted["value"]);
+    }
+}
+
+#[test]
+fn an_import_that_waits_for_one_ack_needs_one_replica() {
+    let mut servers = Servers::start_with(3, &[]);
+    servers.until_held_by(&[0, 1, 2]);
+    servers.run(2, &["keyspace", "create", "app", "--conflict", "siblings"]).ok();
+    servers.run(2, &["put", "app/c/r", "1", "--w", "3"]).ok();
+    servers.stop(0);
+    servers.stop(1);
+
+    let lines = [
+        r#"{"collection":"c","key":"n","type":"counter","value":5}"#,
+        r#"{"collection":"c","key":"r","value":{"json":2}}"#,
+    ];
+    servers.run_with(2, &["import", "app", "--w", "1"], lines.join("\n").as_bytes()).ok();
+    assert_eq!(servers.run(2, &["scan", "app/c", "--r", "1"]).ok(), "n\t5\nr\t2\n");
 }

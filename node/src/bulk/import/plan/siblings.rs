@@ -1,0 +1,62 @@
+//! `shoal import --as-siblings`: adds values beside the present ones.
+//!
+//! Shape: the edits of a field apply to all its values. So before a number or an array joins a field with edits, the present values
+//! are written again as they show: 10 with an addition of -3 becomes 7.
+//! Invariant: all steps are bound to one read, and the one that replaces it follows the copies. So an interruption loses no value.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use shoal_protocol::object::{Operation, Path, View};
+
+use super::{ImportStep, is_base, values_in};
+use crate::bulk::import::merged::types_of;
+
+/// Changes `steps` so that the values in `there` stay, and are not added again. `has_edits` gets the path of a field.
+pub(in crate::bulk::import) fn beside<'a>(
+    steps: Vec<ImportStep<'a>>,
+    there: &View,
+    has_edits: impl Fn(&[String]) -> bool,
+) -> Vec<ImportStep<'a>> {
+    let (mut all, mut rewritten) = (Vec::new(), BTreeSet::new());
+    for mut step in steps {
+        step.stage += REPLACEMENT_STAGE + 1;
+        let (Operation::Replace { value } | Operation::AddSibling { value }) = &step.innermost else {
+            all.push(step);
+            continue;
+        };
+        let views = views_at(there, &step.path).unwrap_or_default();
+        let present = values_in(views).unwrap_or_default();
+        if present.contains(value) {
+            continue;
+        }
+
+        // A replacement would also remove a counter or a set that shows by itself.
+        let can_replace = !views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_)));
+        let path: Path = step.path.iter().map(|field| (*field).to_owned()).collect();
+        let meets_edits = can_replace && !path.is_empty() && has_edits(&path) && is_base(value);
+        if let Some((last, others)) = present.split_last()
+            && meets_edits
+            && rewritten.insert(path)
+        {
+            let here = |operation| ImportStep::new(Rc::clone(&step.path), operation);
+            all.extend(others.iter().map(|other| here(Operation::AddSibling { value: other.clone() })));
+            all.push(ImportStep { stage: REPLACEMENT_STAGE, ..here(Operation::Replace { value: last.clone() }) });
+        }
+
+        let (value, replaces) = (value.clone(), meets_edits && present.is_empty());
+        step.innermost = if replaces { Operation::Replace { value } } else { Operation::AddSibling { value } };
+        all.push(step);
+    }
+    all
+}
+
+fn views_at<'a>(there: &'a View, path: &[&str]) -> Option<&'a [View]> {
+    path.iter().try_fold(types_of(there), |views, field| {
+        let found = views.iter().find_map(|view| if let View::Map(fields) = view { fields.get(*field) } else { None });
+        found.map(Vec::as_slice)
+    })
+}
+
+/// The copies of present values have stage 0.
+const REPLACEMENT_STAGE: u32 = 1;
