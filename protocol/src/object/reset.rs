@@ -163,6 +163,19 @@ mod tests {
     }
 
     #[test]
+    fn a_context_cannot_tell_how_much_of_a_running_total_was_read() {
+        let history = |first: i64, second: i64| {
+            let add = |object: &Object, n: u64, by: i64| {
+                let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None };
+                merge(object, &bind(&field(Operation::CounterAdd { by }), &mint, object).unwrap())
+            };
+            let read = add(&Object::default(), 1, first);
+            (add(&read, 2, second), read.context)
+        };
+        assert_eq!(history(1, 2), history(2, 1));
+    }
+
+    #[test]
     fn a_reset_of_another_part_of_a_sum_is_refused_although_the_amounts_are_equal() {
         let [one, other] = [2, 3].map(|day| after(&Object::default(), day, &field(ADD)));
         let [repeated, new] = [&one, &other].map(|read| delta(read, 21, &Operation::Delete));
