@@ -101,7 +101,8 @@ export class Nodes {
       const response = await fetch(url, request);
       const result = parseWithDigits(await response.text());
       const exact = exactValues.get(result)?.[0];
-      if (operation.get && response.ok) noteDigits(this.#digits, operation.at, (exact?.record ?? exact)?.values?.[0].json);
+      const isRead = operation.get && response.ok && [undefined, 'not_found'].includes(result[0].code);
+      if (isRead) noteDigits(this.#digits, operation.at, (exact?.record ?? exact)?.values?.[0].json);
       if (response.ok ? result[0] : result.code) return response.ok ? result[0] : result;
     } catch {
       // The response is lost, or does not come from a node.
