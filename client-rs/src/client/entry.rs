@@ -13,6 +13,7 @@ use shoal_protocol::object::{LeaseTerms, Operation, Path, TypeTag, Value, View};
 use shoal_protocol::time::WallTime;
 
 use super::Key;
+use super::digits::json_after;
 use super::operate::{Read, version_in};
 use crate::error::Error;
 use crate::lifetime::Lifetime;
@@ -82,6 +83,13 @@ impl Snapshot {
     #[must_use]
     pub fn is_absent(&self) -> bool {
         self.view == View::Absent
+    }
+
+    /// Returns whether the field at `path` has additions, or added or removed elements. They would also apply to a number or an
+    /// array that is added there as a sibling.
+    #[must_use]
+    pub fn has_edits(&self, path: &[String]) -> bool {
+        self.observed().object.has_edits(path)
     }
 
     /// Returns the causal context of the read. Other reads can use it with `consistent_with`.
@@ -206,7 +214,7 @@ impl Entry {
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
-        self.replace_value(value::json(value)?).await
+        self.replace_value(Value::json(json_after(&self.values, value)?)).await
     }
 
     /// Like `replace`, with a value of any content type, which can have its own expiry.
