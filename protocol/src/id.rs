@@ -36,7 +36,7 @@ hex_u64! {
     NodeId
 }
 hex_u64! {
-    /// Id of a keyspace, drawn at random when it is created. A keyspace that is created again under the same
+    /// Id of a keyspace, which is never used again. A keyspace that is created again under the same
     /// name has another id.
     KeyspaceId
 }

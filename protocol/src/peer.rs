@@ -327,9 +327,10 @@ pub enum NodeRequest {
         /// The sender's trusted time (docs/design/membership.md#trusted-time).
         trusted_wall: Option<WallTime>,
     },
-    /// Join this cluster metadata (canonical bytes). Response: `Metadata`, with the result once it is durable.
+    /// Join this cluster metadata. Response: `Metadata`, with the result once it is durable, or the refusal
+    /// `UnknownView` if the receiver lacks the base of the difference.
     JoinMetadata {
-        /// The sender's cluster metadata.
+        /// The sender's cluster metadata, as a difference (docs/formats/metadata.md).
         state: Bytes,
     },
     /// Asks whether the sender's data directory is the latest state of its stores. Response: `Processes`, once the
@@ -441,7 +442,7 @@ pub enum PeerResponse {
     },
     /// The joined, durable cluster metadata of the receiver.
     Metadata {
-        /// Canonical bytes.
+        /// Its difference from the state of the request.
         state: Bytes,
     },
     /// For each store in the request, the latest process that this node has seen. The note is durable here.

@@ -211,9 +211,9 @@ impl Node {
 
         // Read the node's own data from the home store.
         let home = recovered.first().expect("a node has a home store");
-        let [state, spreading] = [METADATA_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
+        let spreading = home.blobs.get(SPREADING_BLOB).map(AsRef::as_ref);
         let metadata =
-            ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
+            ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), &home.blobs, spreading)?;
         let [refills, scrub, keys] = [REFILLS_BLOB, SCRUB_BLOB, ISSUERS_BLOB].map(|name| home.blobs.get(name).cloned());
         let notes = home.blobs.get(PROCESSES_BLOB).cloned();
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
@@ -484,8 +484,6 @@ fn role(zone: String, weight: u32) -> NodeRole {
     NodeRole { weight, ..NodeRole::active(zone) }
 }
 
-/// The name of the blob that holds the cluster metadata.
-pub const METADATA_BLOB: &str = "metadata";
 /// The name of the blob for `MetadataEffect::NoteSpreading`.
 const SPREADING_BLOB: &str = "spreading";
 /// Name of the blob with the position of the scrub.

@@ -81,6 +81,7 @@ pub use key::{Extent, RowKey, RowRange};
 pub use lease::StoreLeases;
 pub use lww::LwwKeyspaces;
 pub use maintenance::cuts::{TreeRead, TreeResult, TreeTask};
+pub use maintenance::dropped_keyspaces::DroppedKeyspaces;
 pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats, SizedCollection};

@@ -7,15 +7,17 @@
 //! the one that the host has confirmed to be on disk. Queries, responses and requests to peers use only the
 //! durable copy. So a vote, a proposal or a keyspace that another node has seen survives any crash of this
 //! node.
-//! Exchange: every change is sent to all reachable peers at once. Also, every `COMPARE_PERIOD` the node
-//! compares fingerprints with one peer in turn, and a node with a different state sends it.
+//! `exchange` keeps the copies of all nodes equal, and `checkpoint` stores them. Both move only the changed `parts`.
 //! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: at most one `Persist` is open; the durable state only grows.
 
+mod bases;
 mod changes;
+mod checkpoint;
 mod copies;
 mod credentials;
 mod encoding;
+mod exchange;
 mod formation;
 mod founding;
 mod indexes;
@@ -27,6 +29,7 @@ mod keyspaces;
 mod layouts;
 mod losses;
 mod majority;
+mod parts;
 mod peers;
 mod policy;
 mod quotas;
@@ -36,7 +39,6 @@ mod stability;
 mod state;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
@@ -51,6 +53,7 @@ use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
 
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
+pub use checkpoint::MetadataBlob;
 pub use formation::{FormationConfig, Standing};
 pub use indexes::IndexCommand;
 pub use input::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
@@ -63,10 +66,12 @@ pub use stability::{Horizon, MemberProgress, NotedTime, RoundId, Stability};
 pub use state::{MetadataState, StateError};
 
 use self::changes::Changes;
+use self::checkpoint::MetadataCheckpoint;
 use self::copies::Copies;
 use self::formation::Formation;
 use self::intents::Intents;
 use self::joining::Joining;
+use self::parts::EncodedState;
 use self::peers::MetadataPeers;
 
 #[derive(Clone, Debug)]
@@ -102,19 +107,23 @@ pub struct ClusterMetadata {
     met: BTreeMap<NodeId, u64>,
     rng: ChaCha8Rng,
     copies: Copies,
-    /// Peers to respond to once a version is durable.
-    waiting: Vec<(NodeId, RequestId, u64)>,
+    /// Peers to respond to once a version is durable, with the states that they sent.
+    waiting: Vec<(NodeId, RequestId, u64, EncodedState)>,
     next_compare: Instant,
 }
 
 impl ClusterMetadata {
-    /// Opens the cluster metadata of a node from the bytes of the last `Persist` and of the last `NoteSpreading`, if
+    /// Opens the cluster metadata of a node from the blobs of `Persist` and the bytes of the last `NoteSpreading`, if
     /// there were any.
     ///
     /// # Errors
     /// These bytes are damaged, or of a newer version.
-    pub fn open(config: MetadataConfig, stored: Option<&[u8]>, note: Option<&[u8]>) -> Result<Self, StateError> {
-        let state = stored.map_or(Ok(MetadataState::default()), MetadataState::decode)?;
+    pub fn open(
+        config: MetadataConfig,
+        blobs: &BTreeMap<String, Bytes>,
+        note: Option<&[u8]>,
+    ) -> Result<Self, StateError> {
+        let (checkpoint, state) = MetadataCheckpoint::open(blobs)?;
         let noted_spreading: Vec<KeyspaceId> = note.map_or(Ok(Vec::new()), codec::decode).map_err(|error| {
             StateError::Malformed { reason: format!("cannot read the list of new keyspaces: {error}") }
         })?;
@@ -134,7 +143,7 @@ impl ClusterMetadata {
             peers: MetadataPeers::default(),
             met: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(config.seed),
-            copies: Copies::new(state),
+            copies: Copies::new(checkpoint, state),
             waiting: Vec::new(),
             next_compare: Instant(0),
         })
@@ -320,92 +329,6 @@ impl ClusterMetadata {
         self.formation.standing(&self.copies.durable, &self.peers)
     }
 
-    fn on_request(&mut self, from: NodeId, request: RequestId, body: MetadataRequest, out: &mut Vec<MetadataEffect>) {
-        let response = match body {
-            MetadataRequest::Join(bytes) if !self.may_speak() => {
-                self.learn(from, None, &bytes, out);
-                MetadataResponse::NotYet
-            }
-            MetadataRequest::Compare(_) if !self.may_speak() => MetadataResponse::NotYet,
-            MetadataRequest::Compare(theirs) if theirs == self.copies.fingerprint => MetadataResponse::Same,
-            MetadataRequest::Compare(_) => MetadataResponse::State(self.copies.bytes.clone()),
-            MetadataRequest::Join(bytes) => {
-                if self.learn(from, None, &bytes, out) {
-                    self.waiting.push((from, request, self.copies.version));
-                    return self.respond_to_waiting(out);
-                }
-                MetadataResponse::Malformed
-            }
-        };
-        out.push(MetadataEffect::Respond { to: from, request, response });
-    }
-
-    fn on_response(&mut self, from: NodeId, round: u64, response: MetadataResponse, out: &mut Vec<MetadataEffect>) {
-        let Some(peer) = self.peers.by_id.get_mut(&from) else { return };
-        match response {
-            // The request stays open until its timeout, which delays the next attempt.
-            MetadataResponse::Malformed | MetadataResponse::NotYet => {}
-            MetadataResponse::State(bytes) => {
-                peer.in_flight = None;
-                self.learn(from, Some(round), &bytes, out);
-            }
-            // A late response may belong to an earlier request, so it proves nothing. It may only avoid
-            // sending the state again. It must not do that while a change waits for acks, nor before the
-            // peer's state was read.
-            MetadataResponse::Same => {
-                if let Some(request) = peer.in_flight.take()
-                    && peer.has_responded
-                    && self.changes.is_idle()
-                    && self.intents.is_idle()
-                {
-                    peer.known = Some(request.about);
-                }
-            }
-        }
-    }
-
-    /// Joins a peer's durable state. `requested_in` is the round of the request that it responds to, if any. Returns
-    /// false for malformed bytes.
-    fn learn(&mut self, from: NodeId, requested_in: Option<u64>, bytes: &Bytes, out: &mut Vec<MetadataEffect>) -> bool {
-        // Every peer passes a change on, so many states that arrive are already stored here.
-        let decoded = match (*bytes != self.copies.bytes).then(|| MetadataState::decode(bytes)).transpose() {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                out.push(MetadataEffect::Distrust { node: from, error });
-                return false;
-            }
-        };
-        let state = decoded.as_ref().unwrap_or(&self.copies.durable);
-
-        if let Some(peer) = self.peers.by_id.get_mut(&from) {
-            peer.has_responded = true;
-            // While a change waits for responses of a new round, only such a response may mark the peer as up to
-            // date. Otherwise the peer would not be asked.
-            if !self.intents.is_hearing() || requested_in == Some(self.intents.round()) {
-                peer.known = Some(MetadataState::fingerprint_of(bytes));
-            }
-        }
-
-        // A store announces itself in the first state that it stores. So the state's own entry for its sender
-        // names the sender's store.
-        if let Some(store) = state.incarnation(from) {
-            self.changes.stored(from, store, state);
-            self.intents.stored(from, store, state);
-            if let Some(round) = requested_in {
-                self.intents.heard(from, store, round);
-            }
-        }
-
-        if self.copies.working.join(state) {
-            self.copies.version += 1;
-        }
-        let may_teach = state.incarnation(from).is_some() && state.may_teach(from);
-        if may_teach && state.incarnation(self.node) == Some(self.incarnation) {
-            self.met.entry(from).or_insert(self.copies.version);
-        }
-        true
-    }
-
     /// Records a statement of this store in the state, if this is its node's newest store.
     fn attest(&mut self, change: impl FnOnce(&mut MetadataState, Actor) -> bool) {
         let working = &mut self.copies.working;
@@ -434,30 +357,14 @@ impl ClusterMetadata {
     }
 
     fn persisted(&mut self, version: u64, out: &mut Vec<MetadataEffect>) {
-        if let Some((_, state)) = self.copies.persisting.take_if(|(persisting, _)| *persisting == version) {
-            self.copies.show(version, state);
+        if let Some((_, state, encoded)) = self.copies.persisting.take_if(|(persisting, ..)| *persisting == version) {
+            self.copies.show(version, state, encoded);
             self.was_newest |= self.copies.durable.incarnation(self.node) == Some(self.incarnation);
             self.changes.stored(self.node, self.incarnation, &self.copies.durable);
             self.intents.stored(self.node, self.incarnation, &self.copies.durable);
             out.push(MetadataEffect::Changed);
             self.respond_to_waiting(out);
         }
-    }
-
-    fn respond_to_waiting(&mut self, out: &mut Vec<MetadataEffect>) {
-        // The state just joined may name another store of this node as the newest. Then this store's copy
-        // does not count.
-        let may_speak = self.may_speak();
-        let copies = &self.copies;
-        self.waiting.retain(|&(to, request, version)| {
-            let is_durable = version <= copies.durable_version;
-            if is_durable {
-                let response =
-                    if may_speak { MetadataResponse::State(copies.bytes.clone()) } else { MetadataResponse::NotYet };
-                out.push(MetadataEffect::Respond { to, request, response });
-            }
-            !is_durable
-        });
     }
 
     /// Runs all steps that the state now allows, and persists the result.
@@ -495,33 +402,8 @@ impl ClusterMetadata {
         }
         if !self.copies.is_settled() && self.copies.persisting.is_none() {
             let version = self.copies.version;
-            let state = self.copies.working.clone();
-            out.push(MetadataEffect::Persist { version, state: state.encode().into() });
-            self.copies.persisting = Some((version, state));
+            out.push(MetadataEffect::Persist { version, state: self.copies.persist() });
         }
         self.exchange(now, out);
     }
-
-    /// Sends the durable state to peers that lack it, once it has everything that was joined. Also compares
-    /// with one peer in turn.
-    fn exchange(&mut self, now: Instant, out: &mut Vec<MetadataEffect>) {
-        self.peers.expire(now);
-        let mine = self.copies.fingerprint;
-        let round = self.intents.round();
-        if self.copies.is_settled() && self.may_speak() {
-            for to in self.peers.begin_push(mine, now) {
-                out.push(MetadataEffect::Request { to, round, body: MetadataRequest::Join(self.copies.bytes.clone()) });
-            }
-        }
-        if now >= self.next_compare {
-            self.next_compare = now + COMPARE_PERIOD;
-            if let Some(to) = self.peers.begin_compare(mine, now) {
-                out.push(MetadataEffect::Request { to, round, body: MetadataRequest::Compare(mine) });
-            }
-        }
-    }
 }
-
-/// Time between two fingerprint exchanges with a peer. They only catch changes that were lost, because every change is
-/// also sent at once.
-const COMPARE_PERIOD: Duration = Duration::from_secs(1);

@@ -156,7 +156,7 @@ impl Node {
     /// Begins a round for the requests in `next`: asks all reachable nodes to compare their cluster metadata.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.lookups.open = std::mem::take(&mut self.lookups.next);
-        let fingerprint = self.cluster.metadata.state().fingerprint();
+        let fingerprint = self.cluster.metadata.fingerprint();
         let peers: Vec<NodeId> =
             self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
         let mut waiting = SortedMap::new();
@@ -179,7 +179,8 @@ impl Node {
     /// Handles the response to a peer request of a lookup.
     pub(super) fn on_lookup_response(&mut self, now: Now, received: ReceivedResponse, out: &mut Vec<Effect>) {
         let ReceivedResponse { from, request, response } = received;
-        let is_heard = matches!(response, PeerResponse::Metadata { .. } | PeerResponse::Same);
+        let is_heard = response == PeerResponse::Same
+            || matches!(&response, PeerResponse::Metadata { state } if self.cluster.metadata.can_read(state));
         if !self.lookups.on_response(from, request, is_heard) {
             return;
         }

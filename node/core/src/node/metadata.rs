@@ -19,8 +19,8 @@ use shoal_storage::{LwwKeyspaces, PersistId};
 use super::calls::{Owner, ReceivedResponse};
 use super::indexes::IndexClient;
 use super::work::StepContext;
-use super::{ClientTag, Effect, METADATA_BLOB, Node, PeerTag, SPREADING_BLOB, clients};
-use crate::cluster::metadata::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
+use super::{ClientTag, Effect, Node, PeerTag, SPREADING_BLOB, clients};
+use crate::cluster::metadata::{MetadataBlob, MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
 use crate::cluster::{directory_check, rebalancing};
 use crate::decommission;
 use crate::gc;
@@ -38,7 +38,7 @@ pub(super) struct MetadataCalls {
     pub(super) intents: SortedMap<RequestId, (ClientTag, Report)>,
     pub(super) indexes: SortedMap<RequestId, IndexClient>,
     /// The pending write to the home store: its id, and the version and bytes of the state.
-    persisting: Option<(PersistId, u64, bytes::Bytes)>,
+    persisting: Option<(PersistId, u64, MetadataBlob)>,
 }
 
 /// Creates the response to a change from the node's new state.
@@ -54,6 +54,8 @@ impl Node {
             MetadataResponse::State(state)
         } else if response == PeerResponse::Same {
             MetadataResponse::Same
+        } else if response == PeerResponse::Refused(Refusal::UnknownView) {
+            MetadataResponse::UnknownBase
         } else {
             MetadataResponse::Malformed
         };
@@ -103,6 +105,7 @@ impl Node {
                         MetadataResponse::Same => PeerResponse::Same,
                         MetadataResponse::State(state) => PeerResponse::Metadata { state },
                         MetadataResponse::Malformed => PeerResponse::Refused(Refusal::Malformed),
+                        MetadataResponse::UnknownBase => PeerResponse::Refused(Refusal::UnknownView),
                         MetadataResponse::NotYet => PeerResponse::Refused(Refusal::NotSynced),
                     };
                     out.push(peer.respond(response));
@@ -132,9 +135,9 @@ impl Node {
         self.run_rebalancing(now, rebalancing::Input::Met { peers_count: self.cluster.metadata.met_count() }, out);
     }
 
-    fn persist(&mut self, version: u64, state: bytes::Bytes, out: &mut Vec<Effect>) {
-        tracing::debug!(version, bytes = state.len(), "storing cluster metadata");
-        let persist_id = self.cells.persist(METADATA_BLOB, state.clone(), out);
+    fn persist(&mut self, version: u64, state: MetadataBlob, out: &mut Vec<Effect>) {
+        tracing::debug!(version, bytes = state.bytes.len(), "storing cluster metadata");
+        let persist_id = self.cells.persist(state.name, state.bytes.clone(), out);
         self.routing.metadata_calls.persisting = Some((persist_id, version, state));
     }
 

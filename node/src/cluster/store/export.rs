@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use shoal_core::cluster::metadata::MetadataState;
-use shoal_core::node::METADATA_BLOB;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::object::{Conflict, Object, View};
 use shoal_protocol::time::WallTime;
@@ -33,9 +32,8 @@ pub(super) fn run(
     refused: impl Fn(OpenError) -> Failure,
 ) -> Result<(), Failure> {
     let Some(home) = disks.first() else { return Ok(()) };
-    let stored = StoppedStore::open(home).map_err(&refused)?.blobs.get(METADATA_BLOB).cloned();
-    let state = stored.map(|bytes| MetadataState::decode(&bytes)).transpose();
-    let state = state.map_err(|error| Failure::new(DAMAGED, error))?.unwrap_or_default();
+    let state = MetadataState::from_blobs(&StoppedStore::open(home).map_err(&refused)?.blobs);
+    let state = state.map_err(|error| Failure::new(DAMAGED, error))?;
     let Some(info) = state.keyspace_by_name(&KeyspaceName::new(args.keyspace.as_str())?) else {
         let names: Vec<String> = state.keyspaces().values().map(|info| info.name.to_string()).collect();
         let unknown = Failure::new(NOT_FOUND, format!("these files have no keyspace `{}`", args.keyspace));

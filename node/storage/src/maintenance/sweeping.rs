@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::conditional::Version;
-use shoal_protocol::id::{KeyspaceId, Partition};
+use shoal_protocol::id::Partition;
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::time::{Instant, WallTime};
 
+use super::dropped_keyspaces::DroppedKeyspaces;
 use super::gc::{Pass, Passed, Purger};
 use super::row_counts::{Compaction, RowStats};
 use crate::Store;
@@ -31,7 +32,7 @@ use crate::rowset::WriteVolume;
 #[derive(Clone, Debug)]
 pub struct Sweep {
     /// Keyspaces whose rows and hints are removed.
-    pub dropped: Arc<BTreeSet<KeyspaceId>>,
+    pub dropped: Arc<DroppedKeyspaces>,
     /// Values that have expired by this time lose their bytes; with `None`, no value does.
     pub expired_by: Option<WallTime>,
     /// Keyspaces that keep only the last writer's value.
@@ -93,7 +94,7 @@ impl LockLease {
 /// Decides when a store sweeps.
 #[derive(Debug, Default)]
 pub(crate) struct Sweeper {
-    dropped: Arc<BTreeSet<KeyspaceId>>,
+    dropped: Arc<DroppedKeyspaces>,
     row_stats: RowStats,
     /// Whether the rows or the dropped keyspaces have changed since the last sweep began.
     is_outdated: bool,
@@ -140,7 +141,7 @@ impl Sweeper {
 impl Store {
     /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps. Cached objects stay until
     /// they are evicted: no client can name them again, and a search for them would stall the node.
-    pub fn set_dropped(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
+    pub fn set_dropped(&mut self, keyspaces: &Arc<DroppedKeyspaces>) {
         if self.sweeper.dropped != *keyspaces {
             self.sweeper.dropped = Arc::clone(keyspaces);
             self.sweeper.is_outdated = true;

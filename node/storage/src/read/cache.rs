@@ -448,7 +448,7 @@ mod tests {
         let (mut store, key) = (busy_store(), row_key("a"));
         store.rules.lww = crate::LwwKeyspaces([(key.keyspace(), None)].into()).into();
         store.set_lww(crate::LwwKeyspaces::default());
-        store.set_dropped(&std::sync::Arc::new([key.keyspace()].into()));
+        store.set_dropped(&std::sync::Arc::new(std::iter::once(key.keyspace()).collect()));
         assert!(store.cache.slot_bytes(&key) > 0);
     }
 

@@ -153,6 +153,9 @@ pub(super) struct Changes {
     node: NodeId,
     store: Actor,
     hlc: Hlc,
+    /// The last id that this process gave to a keyspace without and with `delete_wins`. They are not stored, because a
+    /// restored directory would then repeat ids.
+    last_ids: [Option<KeyspaceId>; 2],
     pending: Vec<PendingChange>,
     /// Whether the state is known to be the store's latest. In an older copy, a keyspace that was established
     /// since may only be proposed.
@@ -161,12 +164,13 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) const fn new(node: NodeId, store: Actor) -> Self {
-        Self { node, store, hlc: Hlc(0), pending: Vec::new(), is_proven: false }
+        Self { node, store, hlc: Hlc(0), last_ids: [None; 2], pending: Vec::new(), is_proven: false }
     }
 
     /// Continues under a new incarnation, whose state is not proven yet.
     pub(super) const fn go_on_as(&mut self, store: Actor) {
         self.store = store;
+        self.last_ids = [None; 2];
         self.is_proven = false;
     }
 
@@ -283,7 +287,7 @@ impl Changes {
     }
 
     fn create(
-        &self,
+        &mut self,
         name: KeyspaceName,
         spec: KeyspaceSpec,
         state: &mut MetadataState,
@@ -294,7 +298,10 @@ impl Changes {
         if !state.keyspaces.named(&name).is_empty() {
             return Err(RequestError::KeyspaceExists { name });
         }
-        let id = state.keyspaces.unused_id(&name, spec.conflict(), rng)?;
+        let is_delete_wins = spec.conflict() == Conflict::DeleteWins;
+        let last = &mut self.last_ids[usize::from(is_delete_wins)];
+        let id = state.keyspaces.unused_id(*last, is_delete_wins, rng)?;
+        *last = Some(id);
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);
         state.keyspaces.records.insert(id, record);

@@ -5,14 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use shoal_protocol::client::KeyspaceInfo;
-use shoal_protocol::id::{KeyspaceId, MetadataId, NodeId, ViewId};
+use shoal_protocol::id::{KeyspaceId, NodeId, ViewId};
 use shoal_protocol::index::Index;
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::StoreGeneration;
 
+use super::bases::DiffBases;
+use super::checkpoint::{MetadataBlob, MetadataCheckpoint};
+use super::encoding;
 use super::founding::Proposal;
+use super::parts::EncodedState;
 use super::state::MetadataState;
 
 /// The two copies, and values computed from the durable one whenever it changes.
@@ -22,12 +25,13 @@ pub(super) struct Copies {
     /// Number of changes of the working copy.
     pub(super) version: u64,
     /// The copy that is being written to disk, with its version.
-    pub(super) persisting: Option<(u64, MetadataState)>,
+    pub(super) persisting: Option<(u64, MetadataState, EncodedState)>,
+    checkpoint: MetadataCheckpoint,
     pub(super) durable: MetadataState,
     pub(super) durable_version: u64,
-    pub(super) bytes: Bytes,
+    pub(super) encoded: EncodedState,
+    pub(super) bases: DiffBases,
     pub(super) view: ViewId,
-    pub(super) fingerprint: MetadataId,
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
     pub(super) indexes: BTreeMap<KeyspaceId, Vec<Index>>,
     pub(super) founded: Option<Proposal>,
@@ -37,33 +41,52 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn new(durable: MetadataState) -> Self {
+    pub(super) fn new(checkpoint: MetadataCheckpoint, durable: MetadataState) -> Self {
         let mut copies = Self {
             working: durable.clone(),
             version: 0,
             persisting: None,
             durable: MetadataState::default(),
             durable_version: 0,
-            bytes: Bytes::new(),
+            checkpoint,
+            encoded: EncodedState::default(),
+            bases: DiffBases::default(),
             view: ViewId(0),
-            fingerprint: MetadataId(0),
             keyspaces: BTreeMap::new(),
             indexes: BTreeMap::new(),
             founded: None,
             active: Vec::new(),
             store_generations: BTreeMap::new(),
         };
-        copies.show(0, durable);
+        let encoded = encoding::encode(&durable, None);
+        copies.show(0, durable, encoded);
         copies
     }
 
+    /// Begins to persist the working copy, and returns what must be written.
+    pub(super) fn persist(&mut self) -> MetadataBlob {
+        let encoded = encoding::encode(&self.working, Some((&self.durable, &self.encoded)));
+        let blob = self.checkpoint.store(&encoded);
+        self.persisting = Some((self.version, self.working.clone(), encoded));
+        blob
+    }
+
+    /// Returns the durable copy or the one that is being written, if it has this encoding. The working copy contains both.
+    pub(super) fn find(&self, encoded: &EncodedState) -> Option<&MetadataState> {
+        let persisting = self.persisting.iter().map(|(_, state, own)| (state, own));
+        let mut copies = persisting.chain([(&self.durable, &self.encoded)]);
+        copies.find(|(_, own)| own.fingerprint() == encoded.fingerprint()).map(|(state, _)| state)
+    }
+
     /// Replaces the durable copy and computes the cached values.
-    pub(super) fn show(&mut self, version: u64, durable: MetadataState) {
-        self.bytes = durable.encode().into();
+    pub(super) fn show(&mut self, version: u64, durable: MetadataState, encoded: EncodedState) {
+        if encoded.schema.fingerprint != self.encoded.schema.fingerprint {
+            self.keyspaces = durable.keyspaces();
+            self.indexes = durable.keyspaces.records.iter().map(|(id, one)| (*id, one.indexes.indexes())).collect();
+        }
+        self.bases.note_own(encoded.clone());
+        self.encoded = encoded;
         self.view = durable.view();
-        self.fingerprint = MetadataState::fingerprint_of(&self.bytes);
-        self.keyspaces = durable.keyspaces();
-        self.indexes = durable.keyspaces.records.iter().map(|(id, record)| (*id, record.indexes.indexes())).collect();
         self.founded = durable.founding.formed().cloned();
         self.active = durable.active();
         self.store_generations = durable.store_generations();

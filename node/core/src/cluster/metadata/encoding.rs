@@ -1,14 +1,15 @@
 //! Encoding of the cluster metadata, for disk and network.
 //!
-//! Shape: a version byte, then MessagePack of plain tuples and sorted lists (structs as arrays). The encoding
-//! is canonical: `decode` encodes the result again and rejects any difference. Ids that are hashes are
+//! Shape: a state is a set of small parts in MessagePack, of which `parts` sends and stores the changed ones. A new
+//! field of the state needs a variant of `StatePart`, a line in `progress_parts` and an arm in `add`.
+//! The encoding is canonical: `decode` encodes the result again and rejects any difference. Ids that are hashes are
 //! computed, never read.
-//! Limits: `STATE_BYTES_MAX` for the whole, which also bounds every count and text inside.
-//! Source: docs/design/layouts.md#cluster-metadata.
+//! Limits: `STATE_BYTES_MAX` for a message or blob, which also bounds every count and text inside.
+//! Source: docs/formats/metadata.md.
 
 use std::collections::BTreeMap;
 
-use crdts::{GSet, LWWReg};
+use crdts::LWWReg;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::access::{Credential, TenantLimits};
 use shoal_protocol::address::KeyspaceName;
@@ -16,20 +17,21 @@ use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::codec;
 use shoal_protocol::healing::RateOverride;
-use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, ReplicationClass};
+use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::time::Hlc;
 
 use super::credentials::Credentials;
-use super::founding::{Founding, Proposal, ProposalId};
+use super::founding::{Proposal, ProposalId};
 use super::indexes::IndexTable;
 use super::keys::{ClusterKeys, SessionKey};
-use super::keyspaces::{KeyspaceRecord, KeyspaceTable, Marker};
+use super::keyspaces::{KeyspaceRecord, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
 use super::losses::Losses;
+use super::parts::{EncodedState, PartSet};
 use super::quotas::QuotaTable;
-use super::stability::Stability;
+use super::stability::{Horizon, MemberProgress, Stability};
 use super::state::MetadataState;
 
 /// Why bytes could not be decoded as cluster metadata. The state of the node did not change.
@@ -41,33 +43,43 @@ pub enum StateError {
     /// Written by a newer version. Upgrade this node first.
     #[error("cluster metadata has version {version}; this build supports {VERSION}")]
     Version { version: u8 },
+    /// Written by a build that divides keys differently. Move the data by an export.
+    #[error("the cluster has {count} partitions; this build supports {PARTITIONS_COUNT}")]
+    Partitions { count: u16 },
     /// The bytes are not the canonical encoding of a state.
     #[error("malformed cluster metadata: {reason}")]
     Malformed { reason: String },
 }
 
+/// The unit in which the state is hashed, sent and stored.
 #[derive(Serialize, Deserialize)]
-struct WireState {
-    proposals: Vec<WireProposal>,
-    votes: BTreeMap<Actor, BTreeMap<u32, u64>>,
-    layouts: Vec<Layout>,
-    retired: Vec<LayoutId>,
-    fenced: Vec<(Actor, LayoutId)>,
-    synced: Vec<(Actor, LayoutId, LayoutId, ReplicationClass, u64)>,
-    staged: Intent,
-    given_up: Vec<Actor>,
-    incarnations: BTreeMap<NodeId, (u64, Actor)>,
-    rejoined: Vec<Actor>,
-    losses: Losses,
-    records: BTreeMap<KeyspaceId, WireRecord>,
-    dropped: Vec<KeyspaceId>,
-    credentials: Vec<Credential>,
-    limits: BTreeMap<String, (u64, TenantLimits)>,
-    revoked: Vec<CredentialId>,
-    repair_rate: (u64, RateOverride),
-    policy: (u64, String),
-    #[serde(default, skip_serializing_if = "Stability::is_empty")]
-    stability: Stability,
+enum StatePart {
+    // The schema.
+    Keyspace(KeyspaceId, Box<WireRecord>),
+    Dropped(KeyspaceId, KeyspaceId),
+    Credential(Credential),
+    Limits(String, (u64, TenantLimits)),
+    Revoked(CredentialId),
+    Policy((u64, String)),
+
+    // The nodes and their progress.
+    Proposal(Box<WireProposal>),
+    Vote(Actor, u32, u64),
+    Layout(Layout),
+    Retired(LayoutId),
+    Fenced(Actor, LayoutId),
+    Synced(Actor, LayoutId, LayoutId, ReplicationClass, u64),
+    Staged(Intent),
+    GivenUp(Actor),
+    Incarnation(NodeId, (u64, Actor)),
+    Rejoined(Actor),
+    Losses(Losses),
+    RepairRate((u64, RateOverride)),
+    Member(NodeId, MemberProgress),
+    Name(NodeId, String),
+    Horizon(Horizon),
+    /// What the three variants above leave of it.
+    Stability(Stability),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -92,89 +104,145 @@ struct WireRecord {
     quotas: QuotaTable,
 }
 
-pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
-    let wire = WireState {
-        proposals: state.founding.proposals.values().map(WireProposal::from).collect(),
-        votes: state
-            .founding
-            .votes
-            .iter()
-            .map(|(&s, rounds)| (s, rounds.iter().map(|(&r, v)| (r, v.0)).collect()))
-            .collect(),
-        layouts: state.layouts.values().cloned().collect(),
-        retired: state.retired.read().into_iter().collect(),
-        fenced: state.fenced.iter().map(|Fenced { store, layout }| (*store, *layout)).collect(),
-        synced: state.synced.iter().map(|s| (s.store, s.from, s.to, s.class, s.stores.0)).collect(),
-        staged: state.staged.clone(),
-        given_up: state.given_up.iter().copied().collect(),
-        incarnations: state.incarnations.iter().map(|(&node, register)| (node, register.marker)).collect(),
-        rejoined: state.rejoined.read().into_iter().collect(),
-        losses: state.losses.clone(),
-        records: state.keyspaces.records.iter().map(|(&id, record)| (id, WireRecord::from(record))).collect(),
-        dropped: state.keyspaces.dropped.read().into_iter().collect(),
-        credentials: state.credentials.records.values().cloned().collect(),
-        limits: state.credentials.limits.clone(),
-        revoked: state.credentials.revoked.read().into_iter().collect(),
-        repair_rate: state.repair_rate,
-        policy: state.policy.clone(),
-        stability: state.stability.clone(),
-    };
+/// Another state with its encoding. If it has the same schema, that is neither encoded nor decoded again.
+type SimilarState<'a> = Option<(&'a MetadataState, &'a EncodedState)>;
 
-    let mut bytes = vec![VERSION];
-    bytes.extend_from_slice(&codec::encode(&wire));
-    bytes
+pub(super) fn encode(state: &MetadataState, similar: SimilarState<'_>) -> EncodedState {
+    let base = similar.map(|(_, encoded)| encoded.clone()).unwrap_or_default();
+    let replace =
+        |set: &PartSet, parts: Vec<StatePart>| set.replaced_by(parts.iter().map(|part| codec::encode(part).freeze()));
+    let has_same_schema = similar.is_some_and(|(other, _)| {
+        other.keyspaces == state.keyspaces && other.credentials == state.credentials && other.policy == state.policy
+    });
+    EncodedState {
+        progress: replace(&base.progress, progress_parts(state)),
+        schema: if has_same_schema { base.schema } else { replace(&base.schema, schema_parts(state)) },
+    }
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
-    if bytes.len() > STATE_BYTES_MAX {
-        return Err(StateError::TooLarge { bytes: bytes.len() });
+pub(super) fn decode(encoded: &EncodedState, similar: SimilarState<'_>) -> Result<MetadataState, StateError> {
+    let mut state = MetadataState::default();
+    if let Some((other, _)) = similar.filter(|(_, other)| other.schema.fingerprint == encoded.schema.fingerprint) {
+        state.keyspaces.clone_from(&other.keyspaces);
+        state.credentials.clone_from(&other.credentials);
+        state.policy.clone_from(&other.policy);
+    } else {
+        add_all(&mut state, &encoded.schema)?;
     }
-    let malformed = |reason: &str| StateError::Malformed { reason: reason.into() };
-    let (&version, body) = bytes.split_first().ok_or_else(|| malformed("empty"))?;
-    if version != VERSION {
-        return Err(StateError::Version { version });
-    }
-    let wire: WireState = codec::decode(body).map_err(|error| malformed(&error.to_string()))?;
-    if wire.proposals.iter().any(|proposal| proposal.context_keys.0.is_empty()) {
+    add_all(&mut state, &encoded.progress)?;
+    if state.founding.proposals.values().any(|proposal| proposal.keys.contexts.0.is_empty()) {
         return Err(malformed("a proposal has no context key"));
     }
-
-    let proposals = wire.proposals.into_iter().map(Proposal::from).map(|proposal| (proposal.id(), proposal)).collect();
-    let rounds = |rounds: BTreeMap<u32, u64>| rounds.into_iter().map(|(round, id)| (round, ProposalId(id))).collect();
-    let votes = wire.votes.into_iter().map(|(store, cast)| (store, rounds(cast))).collect();
-    let synced = |(store, from, to, class, stores)| Synced { store, from, to, class, stores: StoresId(stores) };
-    let register = |(count, store)| LWWReg { val: store, marker: (count, store) };
-    let mut state = MetadataState {
-        founding: Founding { proposals, votes },
-        layouts: wire.layouts.into_iter().map(|layout| (layout.id(), layout)).collect(),
-        retired: set(wire.retired),
-        fenced: wire.fenced.into_iter().map(|(store, layout)| Fenced { store, layout }).collect(),
-        synced: wire.synced.into_iter().map(synced).collect(),
-        staged: wire.staged,
-        given_up: wire.given_up.into_iter().collect(),
-        incarnations: wire.incarnations.into_iter().map(|(node, marker)| (node, register(marker))).collect(),
-        rejoined: set(wire.rejoined),
-        losses: wire.losses,
-        keyspaces: KeyspaceTable {
-            records: wire.records.into_iter().map(|(id, record)| (id, KeyspaceRecord::from(record))).collect(),
-            dropped: set(wire.dropped),
-        },
-        credentials: Credentials {
-            records: wire.credentials.into_iter().map(|credential| (credential.id(), credential)).collect(),
-            limits: wire.limits,
-            revoked: set(wire.revoked),
-        },
-        repair_rate: wire.repair_rate,
-        policy: wire.policy,
-        stability: wire.stability,
-    };
     state.prune();
 
     // Only the canonical encoding of a state is accepted.
     let Credentials { records, revoked, .. } = &state.credentials;
     let is_disjoint = state.keyspaces.records.keys().all(|id| !state.keyspaces.dropped.contains(id))
         && records.keys().all(|id| !revoked.contains(id));
-    if is_disjoint && encode(&state) == bytes { Ok(state) } else { Err(malformed("not canonical")) }
+    let again = encode(&state, similar);
+    let is_same =
+        again.schema.fingerprint == encoded.schema.fingerprint && again.fingerprint() == encoded.fingerprint();
+    if is_disjoint && is_same { Ok(state) } else { Err(malformed("not canonical")) }
+}
+
+pub(super) fn malformed(reason: &str) -> StateError {
+    StateError::Malformed { reason: reason.into() }
+}
+
+fn schema_parts(state: &MetadataState) -> Vec<StatePart> {
+    let Credentials { records, revoked, limits } = &state.credentials;
+    let keyspaces = &state.keyspaces;
+    let mut parts = vec![StatePart::Policy(state.policy.clone())];
+    parts.extend(keyspaces.records.iter().map(|(id, one)| StatePart::Keyspace(*id, Box::new(WireRecord::from(one)))));
+    parts.extend(keyspaces.dropped.ranges().map(|(first, last)| StatePart::Dropped(first, last)));
+    parts.extend(records.values().cloned().map(StatePart::Credential));
+    parts.extend(limits.iter().map(|(name, limits)| StatePart::Limits(name.clone(), *limits)));
+    parts.extend(revoked.read().into_iter().map(StatePart::Revoked));
+    parts
+}
+
+fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
+    // All fields are named, so that the compiler reports one that is not encoded.
+    let MetadataState {
+        founding,
+        layouts,
+        retired,
+        fenced,
+        synced,
+        staged,
+        given_up,
+        incarnations,
+        rejoined,
+        losses,
+        repair_rate,
+        stability,
+        keyspaces: _,
+        credentials: _,
+        policy: _,
+    } = state;
+
+    let mut parts =
+        vec![StatePart::Staged(staged.clone()), StatePart::Losses(losses.clone()), StatePart::RepairRate(*repair_rate)];
+    parts.extend(founding.proposals.values().map(|one| StatePart::Proposal(Box::new(WireProposal::from(one)))));
+    for (store, rounds) in &founding.votes {
+        parts.extend(rounds.iter().map(|(round, vote)| StatePart::Vote(*store, *round, vote.0)));
+    }
+    parts.extend(layouts.values().cloned().map(StatePart::Layout));
+    parts.extend(retired.read().into_iter().map(StatePart::Retired));
+    parts.extend(fenced.iter().map(|one| StatePart::Fenced(one.store, one.layout)));
+    parts.extend(synced.iter().map(|one| StatePart::Synced(one.store, one.from, one.to, one.class, one.stores.0)));
+    parts.extend(given_up.iter().copied().map(StatePart::GivenUp));
+    parts.extend(incarnations.iter().map(|(node, register)| StatePart::Incarnation(*node, register.marker)));
+    parts.extend(rejoined.read().into_iter().map(StatePart::Rejoined));
+
+    let mut rest = stability.clone();
+    parts.extend(std::mem::take(&mut rest.members).into_iter().map(|(node, one)| StatePart::Member(node, one)));
+    parts.extend(std::mem::take(&mut rest.names).into_iter().map(|(node, name)| StatePart::Name(node, name)));
+    parts.push(StatePart::Horizon(std::mem::take(&mut rest.horizon)));
+    parts.push(StatePart::Stability(rest));
+    parts
+}
+
+fn add_all(state: &mut MetadataState, set: &PartSet) -> Result<(), StateError> {
+    for bytes in set.parts() {
+        add(state, codec::decode(bytes).map_err(|error| malformed(&error.to_string()))?);
+    }
+    Ok(())
+}
+
+/// Puts a part into a state that is being decoded. Parts come in any order.
+fn add(state: &mut MetadataState, part: StatePart) {
+    match part {
+        StatePart::Keyspace(id, record) => _ = state.keyspaces.records.insert(id, KeyspaceRecord::from(*record)),
+        StatePart::Dropped(first, last) => state.keyspaces.dropped.insert(first, last),
+        StatePart::Credential(credential) => _ = state.credentials.records.insert(credential.id(), credential),
+        StatePart::Limits(name, limits) => _ = state.credentials.limits.insert(name, limits),
+        StatePart::Revoked(id) => state.credentials.revoked.insert(id),
+        StatePart::Policy(policy) => state.policy = policy,
+        StatePart::Proposal(wire) => {
+            let proposal = Proposal::from(*wire);
+            state.founding.proposals.insert(proposal.id(), proposal);
+        }
+        StatePart::Vote(store, round, id) => {
+            state.founding.votes.entry(store).or_default().insert(round, ProposalId(id));
+        }
+        StatePart::Layout(layout) => _ = state.layouts.insert(layout.id(), layout),
+        StatePart::Retired(id) => state.retired.insert(id),
+        StatePart::Fenced(store, layout) => _ = state.fenced.insert(Fenced { store, layout }),
+        StatePart::Synced(store, from, to, class, stores) => {
+            state.synced.insert(Synced { store, from, to, class, stores: StoresId(stores) });
+        }
+        StatePart::Staged(staged) => state.staged = staged,
+        StatePart::GivenUp(store) => _ = state.given_up.insert(store),
+        StatePart::Incarnation(node, marker) => _ = state.incarnations.insert(node, LWWReg { val: marker.1, marker }),
+        StatePart::Rejoined(store) => state.rejoined.insert(store),
+        StatePart::Losses(losses) => state.losses = losses,
+        StatePart::RepairRate(rate) => state.repair_rate = rate,
+        StatePart::Member(node, progress) => _ = state.stability.members.insert(node, progress),
+        StatePart::Name(node, name) => _ = state.stability.names.insert(node, name),
+        StatePart::Horizon(horizon) => state.stability.horizon = horizon,
+        StatePart::Stability(rest) => _ = state.stability.join(&rest),
+    }
 }
 
 impl Proposal {
@@ -239,15 +307,7 @@ impl From<WireRecord> for KeyspaceRecord {
     }
 }
 
-fn set<T: Ord>(items: Vec<T>) -> GSet<T> {
-    let mut set = GSet::new();
-    for item in items {
-        set.insert(item);
-    }
-    set
-}
-
-/// Largest encoded state in bytes: space for 100,000 dropped keyspaces, all live ones, and all credentials
+/// Largest encoded state in bytes: space for all keyspaces, all ranges of dropped ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
-const VERSION: u8 = 5;
+pub(super) const VERSION: u8 = 5;

@@ -167,7 +167,7 @@ impl IndexChange {
     }
 }
 
-fn within(limit: &str, actual: usize, max: usize) -> Result<(), RequestError> {
+pub(super) fn within(limit: &str, actual: usize, max: usize) -> Result<(), RequestError> {
     if actual <= max {
         Ok(())
     } else {

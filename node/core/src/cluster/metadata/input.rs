@@ -6,6 +6,7 @@ use shoal_protocol::id::{Actor, LayoutId, MetadataId, NodeId, ReplicationClass, 
 use shoal_protocol::layout::NodeRole;
 
 use super::changes::{KeyspaceCall, KeyspaceResult};
+use super::checkpoint::MetadataBlob;
 use super::intents::IntentCall;
 use super::layouts::StoresId;
 use super::stability::Stability;
@@ -49,7 +50,7 @@ pub enum MetadataInput {
     /// A peer's durable state, requested outside of the exchange.
     Heard {
         from: NodeId,
-        /// Canonical bytes.
+        /// The bytes of a `MetadataResponse::State`.
         state: Bytes,
     },
     /// This node's store continues under a new incarnation, which is already durable.
@@ -100,13 +101,13 @@ pub enum MetadataInput {
 /// What the node must do for its cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataEffect {
-    /// Replace the stored state by these bytes, sync, then send `Persisted`. There is at most one `Persist`
+    /// Replace a blob of the home store, sync, then send `Persisted`. There is at most one `Persist`
     /// at a time.
     Persist {
         /// Repeated in `Persisted`.
         version: u64,
-        /// The bytes for `ClusterMetadata::open`.
-        state: Bytes,
+        /// One of the blobs for `ClusterMetadata::open`.
+        state: MetadataBlob,
     },
     /// Store these bytes for `ClusterMetadata::open`, before any later `Persist`. They list the keyspaces that this
     /// store has established and that may still be lost with it.
@@ -145,7 +146,8 @@ pub enum MetadataEffect {
 pub enum MetadataRequest {
     /// Compare fingerprints. The response is `Same` or `State`.
     Compare(MetadataId),
-    /// Join this state. The response is `State` with the result once it is durable, or `Malformed`.
+    /// Join this state, given as a difference from one of the receiver. The response is `State` with the result once it
+    /// is durable, `UnknownBase` or `Malformed`.
     Join(Bytes),
 }
 
@@ -153,8 +155,10 @@ pub enum MetadataRequest {
 pub enum MetadataResponse {
     /// The fingerprints are equal.
     Same,
-    /// The durable state of the responding node.
+    /// The durable state of the responding node, as a difference from that of the request.
     State(Bytes),
+    /// The receiver lacks the state on which the difference is based, and needs the whole one.
+    UnknownBase,
     /// The bytes were not valid cluster metadata and were ignored.
     Malformed,
     /// The asked store may not respond for its node yet: as far as it knows, another store is the newest.

@@ -1,27 +1,26 @@
 //! Keyspaces as replicated records.
 //!
-//! Shape: id -> record, and the ids that were dropped. A record is first *proposed* and not visible to
+//! Shape: id -> record, and the ranges of dropped ids. A record is first *proposed* and not visible to
 //! clients. Only its creator can *establish* it, once a majority holds it and no competitor of the same name is
 //! known. So at most one of two concurrent creations ever becomes visible, and no client writes into a
 //! keyspace that is withdrawn later. A drop is permanent and removes the record. Settings that can change are
 //! registers; their marker (hlc, store incarnation) is unique.
 //! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: no id is in both maps; settings that are fixed at creation are the same in every record of an
-//! id (ids are random, drawn by one creator).
+//! id (a process counts its ids up from a random one).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crdts::{CvRDT, GSet, LWWReg};
+use crdts::{CvRDT, LWWReg};
 use rand_core::Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ReplicationClass};
-use shoal_protocol::object::Conflict;
 use shoal_protocol::time::Hlc;
-use xxhash_rust::xxh3::xxh3_64;
+use shoal_storage::DroppedKeyspaces;
 
-use super::indexes::IndexTable;
+use super::indexes::{IndexTable, within};
 use super::quotas::QuotaTable;
 
 /// Time and store of a write. No two writes have the same marker.
@@ -90,47 +89,50 @@ impl KeyspaceRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyspaceTable {
     pub(super) records: BTreeMap<KeyspaceId, KeyspaceRecord>,
-    pub(super) dropped: GSet<KeyspaceId>,
+    pub(super) dropped: DroppedKeyspaces,
 }
 
 impl KeyspaceTable {
     pub(super) fn join(&mut self, other: &Self) {
-        self.dropped.merge(other.dropped.clone());
+        for (first, last) in other.dropped.ranges() {
+            self.dropped.insert(first, last);
+        }
         for (id, record) in &other.records {
             self.records.entry(*id).and_modify(|mine| mine.join(record)).or_insert_with(|| record.clone());
         }
         self.records.retain(|id, _| !self.dropped.contains(id));
     }
 
-    /// Draws the id for a new keyspace. Its first bits are a hash of the name, so that the dropped ids of a name can be counted.
+    /// Returns the id for a new keyspace: the one after `last`, so that dropped ids form ranges, or else a random one.
     ///
     /// # Errors
-    /// `limit`: the name has used as many ids as are left. So a client that may manage one name cannot use up all ids.
+    /// `limit`: there are too many keyspaces, or too many ranges to begin another one.
     pub(super) fn unused_id(
         &self,
-        name: &KeyspaceName,
-        conflict: Conflict,
+        last: Option<KeyspaceId>,
+        is_delete_wins: bool,
         rng: &mut impl Rng,
     ) -> Result<KeyspaceId, RequestError> {
-        let (dropped, prefix) = (self.dropped.read(), xxh3_64(name.as_str().as_bytes()) & !RANDOM_BITS);
-        let count = self.records.len() + dropped.len();
-        let own_count = dropped.range(KeyspaceId(prefix)..=KeyspaceId(prefix | RANDOM_BITS)).count();
-        if count + own_count >= IDS_COUNT_MAX {
-            let max = (IDS_COUNT_MAX - own_count.min(IDS_COUNT_MAX)) as u64;
-            return Err(RequestError::Limit { limit: "keyspaces".into(), actual: count as u64 + 1, max });
+        within("keyspaces", self.records.len() + 1, KEYSPACES_COUNT_MAX)?;
+        let suits = |id: &KeyspaceId| {
+            id.is_delete_wins() == is_delete_wins && !self.records.contains_key(id) && !self.dropped.contains(id)
+        };
+        if let Some(next) = last.map(|last| KeyspaceId(last.0.wrapping_add(1))).filter(suits) {
+            return Ok(next);
         }
+
+        within("keyspace_id_ranges", self.dropped.ranges().len() + 1, RANGES_COUNT_MAX)?;
         loop {
-            let id = KeyspaceId(prefix | rng.next_u64() & RANDOM_BITS);
-            let is_delete_wins = conflict == Conflict::DeleteWins;
+            let id = KeyspaceId(rng.next_u64());
             let id = if is_delete_wins { id.with_delete_wins() } else { id };
-            if id.is_delete_wins() == is_delete_wins && !self.records.contains_key(&id) && !dropped.contains(&id) {
+            if suits(&id) {
                 return Ok(id);
             }
         }
     }
 
     pub(super) fn drop(&mut self, id: KeyspaceId) {
-        self.dropped.insert(id);
+        self.dropped.insert(id, id);
         self.records.remove(&id);
     }
 
@@ -164,10 +166,10 @@ impl KeyspaceTable {
     }
 }
 
-/// Most keyspaces ever created, including dropped ones: their ids stay in every node's state.
-const IDS_COUNT_MAX: usize = 10_000;
-/// The bits of an id that do not depend on the name.
-const RANDOM_BITS: u64 = (1 << 44) - 1;
+/// Most keyspaces at one time.
+const KEYSPACES_COUNT_MAX: usize = 10_000;
+/// Most ranges of dropped ids. They then take a third of the largest cluster metadata.
+const RANGES_COUNT_MAX: usize = 50_000;
 
 #[cfg(test)]
 mod tests {
@@ -177,12 +179,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_name_cannot_use_up_the_ids_of_keyspaces() {
-        let (mut table, mut rng) = (KeyspaceTable::default(), ChaCha8Rng::seed_from_u64(1));
-        let mut use_all = |name| {
-            let name = KeyspaceName::new(name).unwrap();
-            std::iter::from_fn(|| table.unused_id(&name, Conflict::Lww, &mut rng).map(|id| table.drop(id)).ok()).count()
-        };
-        assert_eq!(["hog", "other", "hog"].map(&mut use_all), [IDS_COUNT_MAX / 2, IDS_COUNT_MAX / 4, 0]);
+    fn dropped_keyspaces_leave_one_range_and_their_ids_are_never_reused() {
+        let (mut table, mut ids) = (KeyspaceTable::default(), BTreeSet::new());
+        for (index, is_delete_wins) in [false, false, true].into_iter().enumerate() {
+            // Each process draws the same numbers.
+            let (mut last, mut rng) = (None, ChaCha8Rng::seed_from_u64(1));
+            for _ in 0..KEYSPACES_COUNT_MAX {
+                let id = table.unused_id(last, is_delete_wins, &mut rng).unwrap();
+                assert!(ids.insert(id) && id.is_delete_wins() == is_delete_wins);
+                table.drop(id);
+                last = Some(id);
+            }
+            assert_eq!(table.dropped.ranges().len(), index + 1);
+        }
+        assert!(ids.iter().all(|id| table.dropped.contains(id)));
     }
 }

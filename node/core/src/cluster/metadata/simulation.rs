@@ -12,6 +12,7 @@ mod intents;
 mod keyspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
@@ -26,7 +27,7 @@ use super::*;
 #[derive(Clone, Debug)]
 enum SimEvent {
     Input { to: usize, boot: u32, input: MetadataInput },
-    Synced { node: usize, boot: u32, version: u64, state: Bytes },
+    Synced { node: usize, boot: u32, version: u64, state: MetadataBlob },
     Wake { node: usize },
     Crash { node: usize },
     Start { node: usize },
@@ -37,9 +38,9 @@ enum SimEvent {
 struct Machine {
     metadata: Option<ClusterMetadata>,
     boot: u32,
-    disk: Option<Bytes>,
+    disk: BTreeMap<String, Bytes>,
     spreading: Option<Bytes>,
-    writing: Option<Bytes>,
+    writing: Option<MetadataBlob>,
     wipes: u64,
 }
 
@@ -156,7 +157,7 @@ impl World {
             }
             SimEvent::Synced { node, boot, version, state } => {
                 if self.machines[node].boot == boot && self.machines[node].metadata.is_some() {
-                    self.machines[node].disk = Some(state);
+                    self.machines[node].disk.insert(state.name.into(), state.bytes);
                     self.machines[node].writing = None;
                     self.handle(node, MetadataInput::Persisted { version });
                 }
@@ -178,8 +179,8 @@ impl World {
         let machine = &mut self.machines[node];
         if machine.metadata.take().is_some() {
             let written = machine.writing.take();
-            if has_landed && written.is_some() {
-                machine.disk = written;
+            if has_landed && let Some(blob) = written {
+                machine.disk.insert(blob.name.into(), blob.bytes);
             }
             for other in 0..self.setup.nodes_count {
                 self.handle(other, MetadataInput::PeerDown(node_id(node)));
@@ -205,8 +206,7 @@ impl World {
             formation: FormationConfig { expect: self.setup.expect, seeds: vec![SEED.into()], found_alone: false },
             seed,
         };
-        machine.metadata =
-            Some(ClusterMetadata::open(config, machine.disk.as_deref(), machine.spreading.as_deref()).unwrap());
+        machine.metadata = Some(ClusterMetadata::open(config, &machine.disk, machine.spreading.as_deref()).unwrap());
 
         self.handle(node, MetadataInput::Tick);
         self.prove(node);

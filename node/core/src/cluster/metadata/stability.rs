@@ -100,8 +100,4 @@ impl Stability {
         let member = self.members.entry(node).or_default();
         member.released = member.released.max(Some(revision));
     }
-
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
 }

@@ -19,6 +19,7 @@ use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, MetadataId, NodeId, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, StoreMark};
 use shoal_protocol::peer::StoreGeneration;
+use shoal_storage::DroppedKeyspaces;
 
 use super::credentials::Credentials;
 use super::encoding;
@@ -27,6 +28,7 @@ use super::keys::ClusterKeys;
 use super::keyspaces::KeyspaceTable;
 use super::layouts::{Fenced, Synced};
 use super::losses::Losses;
+use super::parts::EncodedState;
 use super::stability::Stability;
 
 pub use super::encoding::StateError;
@@ -97,7 +99,7 @@ impl MetadataState {
     /// Returns the canonical bytes; equal states have equal bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        encoding::encode(self)
+        encoding::encode(self, None).whole().to_vec()
     }
 
     /// Decodes canonical bytes.
@@ -105,7 +107,7 @@ impl MetadataState {
     /// # Errors
     /// The bytes are too large, have an unknown version, or are not canonical.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
-        encoding::decode(bytes)
+        encoding::decode(&EncodedState::from_whole(bytes)?, None)
     }
 
     /// Returns the fingerprint of everything that decides where data is: layouts, votes, retirements,
@@ -113,21 +115,22 @@ impl MetadataState {
     /// until a layout is retired.
     #[must_use]
     pub fn view(&self) -> ViewId {
-        let Self { founding, layouts, retired, incarnations, given_up, stability, .. } = self.clone();
-        let stability = Stability { horizon: stability.horizon, ..Stability::default() };
-        let view = Self { founding, layouts, retired, incarnations, given_up, stability, ..Self::default() };
-        ViewId(fingerprint(&view.encode()))
+        let view = Self {
+            founding: self.founding.clone(),
+            layouts: self.layouts.clone(),
+            retired: self.retired.clone(),
+            incarnations: self.incarnations.clone(),
+            given_up: self.given_up.clone(),
+            stability: Stability { horizon: self.stability.horizon.clone(), ..Stability::default() },
+            ..Self::default()
+        };
+        ViewId(view.fingerprint().0)
     }
 
-    /// Returns the fingerprint of the whole state.
+    /// Computes the fingerprint of the whole state.
     #[must_use]
     pub fn fingerprint(&self) -> MetadataId {
-        Self::fingerprint_of(&self.encode())
-    }
-
-    /// Returns the fingerprint of the state with these canonical bytes.
-    pub(super) fn fingerprint_of(bytes: &[u8]) -> MetadataId {
-        MetadataId(fingerprint(bytes))
+        encoding::encode(self, None).fingerprint()
     }
 
     /// Returns the formed first layout, active or not. A node serves requests only if there is one.
@@ -193,8 +196,8 @@ impl MetadataState {
 
     /// Returns all keyspaces for which `is_dropped` holds.
     #[must_use]
-    pub fn dropped(&self) -> BTreeSet<KeyspaceId> {
-        self.keyspaces.dropped.read()
+    pub fn dropped(&self) -> DroppedKeyspaces {
+        self.keyspaces.dropped.clone()
     }
 
     /// Returns the weights and quotas of the valid credentials, by name.
@@ -363,6 +366,15 @@ mod tests {
             prop_assert_eq!(joined(&a, &b).encode(), joined(&b, &a).encode());
             prop_assert_eq!(MetadataState::decode(&a.encode()), Ok(a.clone()));
             prop_assert_eq!(a == b, a.encode() == b.encode());
+        }
+
+        #[test]
+        fn a_difference_gives_exactly_the_state_of_its_author(seed: u64) {
+            let [mine, theirs, _] = history(seed);
+            let base = encoding::encode(&mine, None);
+            let diff = encoding::encode(&theirs, Some((&mine, &base))).since(&base);
+            let received = diff.apply(std::iter::once(&base)).unwrap().unwrap();
+            prop_assert_eq!(encoding::decode(&received, Some((&mine, &base))), Ok(theirs));
         }
 
         #[test]

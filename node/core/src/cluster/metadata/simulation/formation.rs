@@ -78,7 +78,7 @@ fn a_node_forms_a_cluster_alone_only_if_configured_to() {
         seed: [0; 32],
     };
     let run = |config| {
-        let mut metadata = ClusterMetadata::open(config, None, None).unwrap();
+        let mut metadata = ClusterMetadata::open(config, &BTreeMap::new(), None).unwrap();
         let mut out = Vec::new();
         metadata.handle(Now::default(), MetadataInput::Tick, &mut out);
         while let Some(MetadataEffect::Persist { version, .. }) =

@@ -101,6 +101,24 @@ fn every_reachable_node_shows_an_acknowledged_setting_or_drop() {
 }
 
 #[test]
+fn a_node_that_missed_more_changes_than_its_peers_remember_catches_up_and_brings_no_keyspace_back() {
+    let mut world = formed_world(1, 3);
+    acknowledged(&mut world, create("app"));
+    world.run_for(SETTLE);
+    world.link(0, 2, false);
+    world.link(1, 2, false);
+    for _ in 0..100 {
+        acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+        acknowledged(&mut world, create("app"));
+    }
+
+    world.link(0, 2, true);
+    world.run_for(SETTLE);
+    world.assert_equal();
+    assert_eq!((world.metadata(2).keyspaces().len(), world.metadata(2).state().dropped().ranges().len()), (1, 1));
+}
+
+#[test]
 fn a_silent_node_delays_a_drop_by_a_second_and_an_unreachable_one_does_not() {
     let seconds_of_drop = |fault: fn(&mut World)| {
         let mut world = formed_world(1, 3);

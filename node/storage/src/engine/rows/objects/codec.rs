@@ -102,10 +102,6 @@ impl Codec {
         Ok((len == Ok(plain_bytes)).then_some(object))
     }
 
-    pub(super) fn has_dictionary(&self, table: &impl ReadPairs, keyspace: KeyspaceId) -> Result<bool, StoreFailure> {
-        Ok(self.writing().trend(table, keyspace)?.current.is_some())
-    }
-
     /// Drops all that is known of a keyspace, after a change of its stored dictionaries.
     pub(super) fn forget(&self, keyspace: KeyspaceId) {
         self.writing().trends.remove(&keyspace);

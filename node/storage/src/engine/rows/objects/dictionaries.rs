@@ -15,6 +15,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::engine::rows::transaction::Bytes;
 use crate::engine::rows::{RowsWriter, with_range};
+use crate::maintenance::dropped_keyspaces::DroppedKeyspaces;
 use crate::row::{SealedKind, seal, unseal};
 
 use super::{DICTIONARIES, ReadPairs};
@@ -99,14 +100,22 @@ impl Dictionary {
 
 impl RowsWriter {
     /// Removes the dictionaries of keyspaces that were dropped, and have no rows any more.
-    pub(in crate::engine::rows) fn drop_dictionaries(
-        &self,
-        dropped: &BTreeSet<KeyspaceId>,
-    ) -> Result<(), StoreFailure> {
-        for &keyspace in dropped {
-            if !self.codec.has_dictionary(&self.reader().snapshot().objects.dictionaries, keyspace)? {
-                continue;
+    pub(in crate::engine::rows) fn drop_dictionaries(&self, dropped: &DroppedKeyspaces) -> Result<(), StoreFailure> {
+        let mut found = BTreeSet::new();
+        let snapshot = self.reader().snapshot();
+        for (first, last) in dropped.ranges() {
+            for copy in COPIES {
+                let (start, mut end) = (prefix(copy, first), prefix(copy, last));
+                end.extend(u32::MAX.to_be_bytes());
+                for pair in snapshot.objects.dictionaries.range::<&[u8]>(&start[..]..=&end[..]).map_err(failed)? {
+                    let name = DictionaryName::decode(pair.map_err(failed)?.0.value());
+                    found.extend(name.map(|name| name.keyspace).filter(|id| dropped.contains(id)));
+                }
             }
+        }
+        drop(snapshot);
+
+        for keyspace in found {
             self.commit(|transaction| {
                 let mut table = transaction.open_table(DICTIONARIES).map_err(failed)?;
                 COPIES.into_iter().try_for_each(|copy| {
