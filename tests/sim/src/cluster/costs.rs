@@ -16,6 +16,7 @@ use shoal_protocol::client::{
 use shoal_protocol::object::{Conflict, Element, Operation, Value};
 
 use super::Sim;
+use super::faults::Act;
 use super::paper::{is_at_rest, quiet_with};
 use super::stage::USUAL;
 use super::world::client_clock;
@@ -80,6 +81,49 @@ pub fn mail_counts(loops_count: u8) -> Vec<u64> {
         bench.sim.world.work.mail
     };
     (0..KEYS).map(count).collect()
+}
+
+/// Returns the bytes of all messages between so many nodes with so many empty keyspaces: while one more keyspace is
+/// created, and while one more node joins.
+///
+/// # Panics
+/// Panics if the cluster refuses a request, or does not come to rest.
+#[must_use]
+pub fn metadata_bytes(nodes_count: usize, keyspaces_count: usize) -> [u64; 2] {
+    let create = |sim: &mut Sim, number: usize| {
+        let name = KeyspaceName::new(format!("tenant-{number:05}")).expect("a name");
+        sim.admin.forget_session();
+        let response = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC }));
+        assert!(matches!(response, Some(Ok(_))), "no keyspace: {response:?}");
+    };
+    let grow = |sim: &mut Sim, from: usize, to: usize| {
+        for node in from..to {
+            sim.world.act(Act::Boot(node));
+        }
+        let until = sim.world.now + 5 * PATIENCE;
+        while !(0..to).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, to))) {
+            assert!(sim.world.now < until, "{to} nodes do not come to rest");
+            sim.run_for(Duration::from_secs(1));
+        }
+    };
+
+    // The keyspaces are created before the cluster grows, because that takes less time.
+    let mut sim = quiet_with(3, nodes_count - 2, |_| ());
+    grow(&mut sim, 3, 3);
+    for number in 0..keyspaces_count {
+        create(&mut sim, number);
+    }
+    grow(&mut sim, 3, nodes_count);
+    sim.run_for(Duration::from_secs(10));
+
+    sim.world.work.message_bytes = 0;
+    create(&mut sim, keyspaces_count);
+    sim.run_for(Duration::from_secs(1));
+    let creation = std::mem::take(&mut sim.world.work.message_bytes);
+
+    grow(&mut sim, nodes_count, nodes_count + 1);
+    assert_eq!(sim.world.findings, [""; 0]);
+    [creation, sim.world.work.message_bytes]
 }
 
 struct Bench {

@@ -26,6 +26,7 @@ mod queries;
 mod quotas;
 mod ranges;
 mod replay;
+mod scale;
 mod storage;
 mod stories;
 mod sweeps;

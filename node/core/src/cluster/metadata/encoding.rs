@@ -7,8 +7,6 @@
 //! Limits: `STATE_BYTES_MAX` for a message or blob, which also bounds every count and text inside.
 //! Source: docs/formats/metadata.md.
 
-use std::collections::BTreeMap;
-
 use crdts::LWWReg;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::access::{Credential, TenantLimits};

@@ -1,12 +1,12 @@
 //! Assignment of partitions to nodes: each partition starts with its best nodes; then replicas move along the
-//! cheapest paths until no node is above its cap.
+//! cheapest paths until no node is above its cap or below its floor.
 //!
 //! Shape: a minimum-cost flow. Each partition sends `replicas` units through its zones to nodes, at most the
 //! zone cap through each zone. A unit costs the node's score. Without caps on nodes, the cheapest flow gives
 //! every partition its best nodes; this is the start. While a node is above its cap, the cheapest chain of
 //! exchanges moves one unit from it to a node with capacity. (Successive shortest paths: Busacker & Gowen 1960.
 //! Giving up a replica has a negative cost, so the search is Bellman & Ford with a queue.) If no chain
-//! exists, the node stays above its cap.
+//! exists, the node stays above its cap. Then nodes above their floors give to those below, in the same way.
 //! Why not a stable matching: there, a full node refuses the partitions that it scores worst, without regard
 //! to where they go next, and the resulting chains grow long when most nodes are full; see
 //! docs/decisions/0013.
@@ -67,8 +67,10 @@ impl<'a> Assignment<'a> {
         for partition in 0..partitions_count {
             assignment.take_the_best(partition, replicas);
         }
-        while let Some(path) = assignment.cheapest_path() {
-            assignment.shift(&path);
+        for limits in [&shares.caps, &shares.floors] {
+            while let Some(path) = assignment.cheapest_path(limits) {
+                assignment.shift(&path);
+            }
         }
         assignment
     }
@@ -100,16 +102,20 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// Finds the cheapest path from a node above its cap to a node with capacity.
-    fn cheapest_path(&self) -> Option<Vec<Stop>> {
+    /// Finds the cheapest path from a node above its limit to a node below its limit.
+    fn cheapest_path(&self, limits: &[usize]) -> Option<Vec<Stop>> {
+        if self.loads.iter().zip(limits).all(|(load, limit)| load >= limit) {
+            return None;
+        }
+
         let mut search = Search::new(self.index(Stop::Zone(self.partitions_count, 0)));
-        for node in (0..self.loads.len()).filter(|&node| self.loads[node] > self.shares.caps[node]) {
+        for node in (0..self.loads.len()).filter(|&node| self.loads[node] > limits[node]) {
             search.begin(self.index(Stop::Node(node)), Stop::Node(node));
         }
         while let Some((stop, cost)) = search.next(|stop| self.index(stop)) {
             self.steps(stop, |next, more| search.reach(self.index(next), next, stop, cost + more));
         }
-        let with_capacity = (0..self.loads.len()).filter(|&node| self.loads[node] < self.shares.caps[node]);
+        let with_capacity = (0..self.loads.len()).filter(|&node| self.loads[node] < limits[node]);
         let reached = with_capacity.filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
         let (_, end) = reached.min()?;
         Some(search.path(Stop::Node(end), |stop| self.index(stop)))
@@ -272,7 +278,7 @@ mod tests {
             let holders = zones.map(|zone| ShareHolder { zone, weight: 1 });
             let caps: Vec<usize> = (0..4).map(|_| 1 + (rng.next_u64() % 4) as usize).collect();
             let zone_cap = 1 + (rng.next_u64() % 2) as usize;
-            let shares = RingShares { zone_cap, caps, unusable: Vec::new() };
+            let shares = RingShares { zone_cap, floors: vec![0; 4], caps, unusable: Vec::new() };
             let mut score = || Score((rng.next_u64() >> 20).cast_signed());
             let scores: Vec<Vec<Score>> = (0..4).map(|_| (0..PARTITIONS).map(|_| score()).collect()).collect();
             let assignment = Assignment::of(&holders, &shares, &scores, REPLICAS, PARTITIONS);
@@ -289,9 +295,18 @@ mod tests {
     }
 
     #[test]
+    fn a_node_below_its_floor_takes_the_cheapest_partition() {
+        let holders = [ShareHolder { zone: 0, weight: 1 }; 2];
+        let shares = RingShares { zone_cap: 1, floors: vec![1, 1], caps: vec![3, 3], unusable: Vec::new() };
+        let scores = [[1, 5, 1], [4, 6, 3]].map(|row| row.map(Score).to_vec());
+        let assignment = Assignment::of(&holders, &shares, &scores, 1, 3);
+        assert_eq!([0, 1, 2].map(|partition| assignment.owners(partition)[0]), [0, 1, 0]);
+    }
+
+    #[test]
     fn replicas_that_fit_under_no_cap_go_above_one() {
         let holders = [0, 0, 1].map(|zone| ShareHolder { zone, weight: 1 });
-        let shares = RingShares { zone_cap: 1, caps: vec![1, 1, 1], unusable: Vec::new() };
+        let shares = RingShares { zone_cap: 1, floors: vec![0; 3], caps: vec![1, 1, 1], unusable: Vec::new() };
         let scores = [1, 2, 3].map(|score| vec![Score(score); 2]);
         let assignment = Assignment::of(&holders, &shares, &scores, 2, 2);
         assert_eq!(assignment.loads, [1, 1, 2]);

@@ -1,7 +1,7 @@
 //! The map from partitions to nodes: capacity-bounded weighted rendezvous.
 //!
-//! Shape: each node has a score for every partition (`rendezvous`) and a cap on its number of partitions
-//! (`shares`). Partitions go to the nodes with the best scores at the lowest total cost within the caps
+//! Shape: each node has a score for every partition (`rendezvous`) and a floor and a cap on its number of partitions
+//! (`shares`). Partitions go to the nodes with the best scores at the lowest total cost within these
 //! (`assignment`). If the caps leave no capacity, some nodes go above theirs.
 //! Source: docs/design/layouts.md#placement; docs/decisions/0013.
 //! Invariants: a partition's owners are different nodes, at most the zone cap in one zone; the map is a pure
@@ -173,6 +173,9 @@ mod tests {
             for (node, cap) in ids.iter().zip(&shares.caps) {
                 assert!(loads.get(node).is_none_or(|load| load <= cap), "{intent:?} {n}: {node} over {cap}");
             }
+            for (node, floor) in ids.iter().zip(&shares.floors) {
+                assert!(loads.get(node).unwrap_or(&0) >= floor, "{intent:?} {n}: {node} under {floor}");
+            }
         }
     }
 
@@ -189,23 +192,36 @@ mod tests {
         let (before, after) = (compute(&small, 3), compute(&large, 3));
         let (ids, shares) = shares(&large, 3);
         let newcomer = ids.iter().position(|node| !small.nodes.contains_key(node)).unwrap();
-        let minimum = loads(&after)[&ids[newcomer]].max(shares.caps[newcomer] * 10 / 11);
+        let minimum = loads(&after)[&ids[newcomer]].max((shares.floors[newcomer] + shares.caps[newcomer]).div_ceil(2));
         (moved(&before, &after).max(moved(&after, &before)) * 10).div_ceil(minimum)
     }
 
     #[test]
-    fn a_join_or_a_leave_moves_at_most_1_6_times_the_minimum() {
+    fn a_join_or_a_leave_moves_at_most_2_2_times_the_minimum() {
         let mut rng = ChaCha8Rng::seed_from_u64(2);
+        let mut all = Vec::new();
         let clusters = (0..4).flat_map(|series| (4..=31).map(move |count| (series, count)));
         for (series, count) in clusters.take(tier::count("clusters", [10, 28, 112])) {
             for zones in 1..=3 {
                 let equal: Vec<_> = (0..count).map(|i| (i % zones, 100)).collect();
                 let tenths = tenths_moved(series, &equal);
-                assert!(tenths <= 16, "{tenths} tenths: {count} equal nodes, {zones} zones, series {series}");
+                all.push(tenths);
+                assert!(tenths <= 22, "{tenths} tenths: {count} equal nodes, {zones} zones, series {series}");
                 let unequal: Vec<_> = (0..count).map(|i| (i % zones, 100 + 100 * random(&mut rng, 2) as u32)).collect();
                 let tenths = tenths_moved(series, &unequal);
-                assert!(tenths <= 16, "{tenths} tenths: {unequal:?}, series {series}");
+                all.push(tenths);
+                assert!(tenths <= 22, "{tenths} tenths: {unequal:?}, series {series}");
             }
+        }
+        assert!(all.iter().sum::<usize>() <= 13 * all.len(), "the mean is above 1.3: {all:?}");
+    }
+
+    #[test]
+    fn the_fullest_of_30_equal_nodes_has_at_most_a_tenth_more_than_the_emptiest() {
+        for zones in 1..=3 {
+            let nodes: Vec<_> = (0..30).map(|i| (i % zones, 100)).collect();
+            let loads = loads(&compute(&intent(&nodes), 3));
+            assert!(loads.len() == 30 && loads.values().all(|load| (25..=27).contains(load)), "{loads:?}");
         }
     }
 
@@ -254,6 +270,6 @@ mod tests {
                 hasher.update(&node.0.to_be_bytes());
             }
         }
-        assert_eq!(hasher.finalize().to_hex()[..16], *"b919cbadbb7b649c");
+        assert_eq!(hasher.finalize().to_hex()[..16], *"62ddeaca9e761d5f");
     }
 }

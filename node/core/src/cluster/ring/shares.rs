@@ -21,7 +21,9 @@ pub(super) struct ShareHolder {
 pub(super) struct RingShares {
     /// Most replicas of one partition in one zone.
     pub(super) zone_cap: usize,
-    /// By node: most slots, ceil(1.10 x fair share) and at most one per partition.
+    /// By node: fewest slots, about 0.95 x fair share.
+    pub(super) floors: Vec<usize>,
+    /// By node: most slots, about 1.10 x floor and at most one per partition.
     pub(super) caps: Vec<usize>,
     /// By node: whole slots by which the fair share is below the share that the weight alone would give.
     pub(super) unusable: Vec<u32>,
@@ -37,6 +39,7 @@ impl RingShares {
         let proportional = |h: &ShareHolder| total / weights * u128::from(h.weight);
         Self {
             zone_cap,
+            floors: fair.iter().map(|&share| floor(share)).collect(),
             caps: fair.iter().map(|&share| cap(share).min(partitions)).collect(),
             unusable: holders
                 .iter()
@@ -116,10 +119,19 @@ const fn whole(share: u128) -> u32 {
     ((share + (1 << 32)) >> 64) as u32
 }
 
-/// Returns ceil(1.10 x share). RingShares are rounded down by much less than 2^-32 of a slot. Subtracting 2^-32
-/// first makes the result right when 1.10 x share is a whole number.
+/// Rounds up, except that a share just above a whole slot (by a rounding error) counts as that slot.
+const fn rounded_up(share: u128) -> usize {
+    (share.saturating_sub(1 << 32) >> 64) as usize + 1
+}
+
+/// Returns 0.95 x share rounded up, but no more than the share.
+fn floor(share: u128) -> usize {
+    rounded_up(share * 19 / 20).min(whole(share) as usize)
+}
+
+/// Returns 1.10 x floor rounded down, but no less than the share.
 fn cap(share: u128) -> usize {
-    ((share * 11 / 10).saturating_sub(1 << 32) >> 64) as usize + 1
+    (floor(share) * 11 / 10).max(rounded_up(share))
 }
 
 #[cfg(test)]
@@ -131,19 +143,20 @@ mod tests {
     }
 
     #[test]
-    fn equal_nodes_may_hold_a_tenth_more_than_their_share() {
+    fn equal_nodes_may_differ_by_a_tenth() {
         let shares = RingShares::of(&holders(&[(0, 1), (0, 1), (0, 1), (0, 1), (0, 1)]), 1, 3, 256);
-        assert_eq!(shares.caps, [169; 5]); // 153.6 x 1.1 = 168.96
+        assert_eq!(shares.caps, [160; 5]);
+        assert_eq!(shares.floors, [146; 5]); // 153.6 x 0.95 = 145.92
         assert_eq!(shares.unusable, [0; 5]);
         assert_eq!(shares.zone_cap, 3);
         let exact = RingShares::of(&holders(&[(0, 1); 10]), 1, 1, 1000);
-        assert_eq!(exact.caps, [110; 10]);
+        assert_eq!(exact.caps, [104; 10]);
     }
 
     #[test]
     fn a_node_holds_a_partition_once_and_its_unusable_share_is_reported() {
         let shares = RingShares::of(&holders(&[(0, 8), (1, 1), (2, 1)]), 3, 2, 100);
-        assert_eq!(shares.caps, [100, 55, 55]);
+        assert_eq!(shares.caps, [100, 52, 52]);
         assert_eq!(shares.unusable, [60, 0, 0]);
     }
 
@@ -151,7 +164,7 @@ mod tests {
     fn the_share_that_does_not_fit_into_a_full_zone_goes_to_other_zones() {
         let shares = RingShares::of(&holders(&[(0, 2), (0, 2), (1, 1), (2, 1)]), 3, 3, 60);
         assert_eq!(shares.zone_cap, 1);
-        assert_eq!(shares.caps, [33, 33, 60, 60]);
+        assert_eq!(shares.caps, [31, 31, 60, 60]);
         assert_eq!(shares.unusable, [30, 30, 0, 0]);
     }
 
