@@ -27,7 +27,7 @@ def measure(name, action):
 
 
 def metadata(binary):
-    with cluster(binary, NODES, settings='join = "auto"\n') as servers:
+    with cluster(binary, NODES) as servers:
         token = (servers.run("token", "create", "bench", "--grant", "admin:*") or fail("no token"))[0]["token"]
 
         def create(number):

@@ -103,6 +103,7 @@ pub fn metadata_bytes(nodes_count: usize, keyspaces_count: usize) -> [u64; 2] {
         let until = sim.world.now + 5 * PATIENCE;
         while !(0..to).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, to))) {
             assert!(sim.world.now < until, "{to} nodes do not come to rest");
+            sim.world.prolong();
             sim.run_for(Duration::from_secs(1));
         }
     };

@@ -34,8 +34,9 @@ impl World {
 
     /// Checks the nodes if that is due. `before` is the length of the trace before the last event.
     pub(super) fn sample_invariants(&mut self, before: u64) {
-        // A check takes as long as the queues are.
-        let interval = if self.profile.is_loaded { 256 * EVENTS_PER_CHECK } else { EVENTS_PER_CHECK };
+        // A check takes as long as the queues are, and visits every node.
+        let interval =
+            if self.profile.is_loaded || self.hosts.len() >= 30 { 256 * EVENTS_PER_CHECK } else { EVENTS_PER_CHECK };
         if before / interval != self.trace.events() / interval {
             self.check_invariants();
         }
