@@ -20,6 +20,19 @@ tests:
             exp_annotations: { summary: "n3 does not respond", runbook: docs/runbooks/lost-node.md }
       - { alertname: ShoalNetworkSplit, eval_time: 15m }
 
+  - name: under-replicated partitions are reported once for the cluster, but not for a restart
+    interval: 1m
+    input_series:
+      - { series: 'shoal_partitions_under_replicated{instance="n1"}', values: "192x3 0x3 192x20" }
+      - { series: 'shoal_partitions_under_replicated{instance="n2"}', values: "192x3 0x3 192x20" }
+    alert_rule_test:
+      - { alertname: ShoalUnderReplicated, eval_time: 20m }
+      - alertname: ShoalUnderReplicated
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations: { summary: "192 partitions lack a complete and working replica; stop no other node", runbook: docs/runbooks/lost-node.md }
+
   - name: running nodes that do not reach each other are reported as a split network
     interval: 1m
     input_series:

@@ -19,6 +19,15 @@ groups:
           summary: "{{ $labels.instance }} runs but accepts no requests; its /readyz prints the reason"
           runbook: docs/runbooks/lost-node.md
 
+      # A rolling restart of many nodes keeps the number above 0 for most of its time.
+      - alert: ShoalUnderReplicated
+        expr: max(shoal_partitions_under_replicated) > 0
+        for: 15m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} partitions lack a complete and working replica; stop no other node"
+          runbook: docs/runbooks/lost-node.md
+
       - alert: ShoalVotesLost
         expr: max(shoal_lost_votes_partitions) > 0
         for: 1m

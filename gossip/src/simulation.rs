@@ -20,7 +20,7 @@ use shoal_protocol::time::Instant;
 use crate::config::GossipConfig;
 use crate::gossip::Gossip;
 use crate::input::Input;
-use crate::member::{Liveness, Member, Presence};
+use crate::member::{Liveness, Member, MemberCondition, Presence};
 use crate::output::Output;
 
 pub use network::{Network, Seen, Traffic};
@@ -121,6 +121,7 @@ pub fn member(node: NodeId, boot_nonce: u64) -> Member {
         boot_nonce,
         layouts: vec![LayoutId(7)],
         presence: Presence::Stays,
+        condition: MemberCondition::Working,
         features: Features::OWN,
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod members;
 pub(crate) mod policy;
 pub(crate) mod quota;
 mod rate;
+mod redundancy;
 pub(crate) mod repair;
 pub(crate) mod status;
 pub(crate) mod store;

@@ -26,7 +26,7 @@ use crate::error::RequestError;
 use crate::feature::Features;
 use crate::healing::{Explanation, GcReport, RateOverride, RepairProgress, RepairView};
 use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ViewId};
-use crate::member::{Liveness, Presence};
+use crate::member::{Liveness, MemberCondition, Presence};
 use crate::object::Operation;
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
@@ -414,6 +414,9 @@ pub struct Status {
     pub serving: Result<(), String>,
     /// Whether it serves at least weak and sloppy requests, as after a start without a majority.
     pub serves_relaxed: bool,
+    /// Partitions of the whole cluster with fewer complete and working replicas than they should have
+    /// (docs/design/layouts.md#under-replicated-partitions). Stop another node only while this is 0.
+    pub under_replicated_partitions: u64,
     /// The node's view of each member, itself included.
     pub members: Vec<MemberStatus>,
     /// Warnings: names of resources near their limit, or without one.
@@ -444,6 +447,8 @@ pub struct MemberStatus {
     pub catching_up: bool,
     /// Whether the member says that it is going to leave.
     pub presence: Presence,
+    /// The state of the member's replicas, as it has last reported it.
+    pub condition: MemberCondition,
     /// Smoothed time that the member takes to respond to probes of the responding node, in µs; `None` before the
     /// first response.
     pub round_trip_us: Option<u32>,
@@ -454,6 +459,12 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// Returns whether the member can be reached, and its replicas are complete and working.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.is_reachable() && !self.catching_up && matches!(self.condition, MemberCondition::Working)
+    }
+
     /// Returns whether the responding node would send it a request now.
     #[must_use]
     pub const fn is_reachable(&self) -> bool {

@@ -73,6 +73,8 @@ pub struct LayoutNode {
     pub name: String,
     /// The role in the target layout.
     pub role: Option<NodeRole>,
+    /// Whether the node has finished leaving, or was removed and its data has moved.
+    pub has_left: bool,
     /// The staged role.
     pub staged: Option<NodeRole>,
     /// Number of partitions of all replication classes that the node holds under the oldest active layout, and number

@@ -36,8 +36,25 @@ pub struct Member {
     pub layouts: Vec<LayoutId>,
     /// Whether it is going to leave.
     pub presence: Presence,
+    /// Whether its replicas are complete and working.
+    pub condition: MemberCondition,
     /// What it supports.
     pub features: Features,
+}
+
+/// The state of a member's replicas, as the member reports it. With several stores, the worst one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemberCondition {
+    /// The replicas serve reads and writes.
+    Working,
+    /// The member is catching up, or a majority has yet to confirm its data directory.
+    Incomplete,
+    /// Writes are refused for lack of space.
+    DiskFull,
+    /// The disk has synced nothing for long.
+    DiskStalled,
+    /// A store has failed, and was not reopened yet.
+    StoreFailed,
 }
 
 /// Whether a member is going to leave.
@@ -137,6 +154,7 @@ mod tests {
             boot_nonce: 1,
             layouts: Vec::new(),
             presence: Presence::Stays,
+            condition: MemberCondition::Working,
             features: Features::OWN,
         }
     }

@@ -11,7 +11,8 @@ use shoal_protocol::id::{Actor, LayoutId, NodeId};
 use super::{Malformed, Reader};
 use crate::claim::Version;
 use crate::member::{
-    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, Presence, STORES_COUNT_MAX, TEXT_BYTES_MAX,
+    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, MemberCondition, Presence, STORES_COUNT_MAX,
+    TEXT_BYTES_MAX,
 };
 
 /// An encoded description within its limits, with its digest.
@@ -49,6 +50,13 @@ impl DescriptionBytes {
             Presence::Stays => 0,
             Presence::Parting => 1,
             Presence::Parted => 2,
+        });
+        out.put_u8(match member.condition {
+            MemberCondition::Working => 0,
+            MemberCondition::Incomplete => 1,
+            MemberCondition::DiskFull => 2,
+            MemberCondition::DiskStalled => 3,
+            MemberCondition::StoreFailed => 4,
         });
         out.put_u64(member.features.0);
         Self { digest: digest(&out), bytes: out.freeze() }
@@ -110,6 +118,7 @@ impl Description {
             boot_nonce: version.boot_nonce,
             layouts: list(&mut reader, LAYOUTS_COUNT_MAX, |reader| Ok(LayoutId(reader.u64()?)))?,
             presence: presence(&mut reader)?,
+            condition: condition(&mut reader)?,
             features: Features(reader.u64()?),
         };
         // The rest are fields of a later version. They are kept, so that the digest stays valid.
@@ -133,6 +142,17 @@ fn presence(reader: &mut Reader<'_>) -> Result<Presence, Malformed> {
         0 => Ok(Presence::Stays),
         1 => Ok(Presence::Parting),
         2 => Ok(Presence::Parted),
+        value => Err(Malformed::BadValue { value: value.into() }),
+    }
+}
+
+fn condition(reader: &mut Reader<'_>) -> Result<MemberCondition, Malformed> {
+    match reader.u8()? {
+        0 => Ok(MemberCondition::Working),
+        1 => Ok(MemberCondition::Incomplete),
+        2 => Ok(MemberCondition::DiskFull),
+        3 => Ok(MemberCondition::DiskStalled),
+        4 => Ok(MemberCondition::StoreFailed),
         value => Err(Malformed::BadValue { value: value.into() }),
     }
 }

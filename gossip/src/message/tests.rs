@@ -5,7 +5,7 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, LayoutId};
 
 use super::*;
-use crate::member::{Member, Presence};
+use crate::member::{Member, MemberCondition, Presence};
 
 fn version() -> impl Strategy<Value = Version> {
     let incarnation = prop_oneof![0..300u64, 0..=INCARNATION_MAX];
@@ -50,6 +50,10 @@ prop_compose! {
         stores in prop::collection::vec(any::<u64>(), 0..20),
         layouts in prop::collection::vec(any::<u64>(), 0..10),
         presence in prop::sample::select(vec![Presence::Stays, Presence::Parting, Presence::Parted]),
+        condition in prop::sample::select(vec![
+            MemberCondition::Working, MemberCondition::Incomplete, MemberCondition::DiskFull,
+            MemberCondition::DiskStalled, MemberCondition::StoreFailed,
+        ]),
         features in any::<u64>().prop_map(Features),
     ) -> Member {
         let [name, zone, version] = texts;
@@ -57,7 +61,7 @@ prop_compose! {
         let layouts = layouts.into_iter().map(LayoutId).collect();
         Member {
             node: NodeId(7), name, zone, weight, advertise_peer: peers, advertise_client: clients, version, stores,
-            boot_nonce: 9, layouts, presence, features,
+            boot_nonce: 9, layouts, presence, condition, features,
         }
     }
 }

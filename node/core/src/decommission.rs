@@ -5,7 +5,7 @@
 //!
 //! A draining or leaving node takes no more hints. Each of its hints goes to its target if that can be reached,
 //! otherwise to another fallback, otherwise to the holders of the partition (`receivers`). When no hint is left, and
-//! the partitions that the node gave away were compared with their owners, gossip spreads that it may be stopped
+//! the partitions of a node that has left were compared with their owners, gossip spreads that it may be stopped
 //! (`Presence::Parted`).
 //!
 //! `returning` puts off anti-entropy with a peer that has come back.
@@ -81,7 +81,7 @@ pub(crate) struct OwnData {
     pub(crate) is_synced: bool,
     /// Whether the stores may contain hints that handoff does not know yet.
     pub(crate) is_searching_hints: bool,
-    /// Whether the owners of a partition that this node gave away may lack some of its data, or the node has left and
+    /// Whether this node is in no layout, and the owners of its former partitions may lack some of its data or
     /// tombstone GC still waits for it.
     pub(crate) has_leftovers: bool,
 }
@@ -150,7 +150,7 @@ pub(crate) fn parting(rings: &Rings, gossip: &Gossip, own: Presence) -> Vec<Node
 }
 
 /// Returns whether a node was told to leave, and no active layout lists it any more.
-fn has_left_all_layouts(rings: &Rings, node: NodeId) -> bool {
+pub(crate) fn has_left_all_layouts(rings: &Rings, node: NodeId) -> bool {
     let role = rings.target().layout().intent().nodes.get(&node);
     !rings.lists(node) && role.is_some_and(|role| role.state == NodeState::Leaving)
 }

@@ -437,6 +437,7 @@ impl Node {
         self.fetch_issuer_keys(now, out);
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);
+        self.spread_condition(now, out);
         self.gossip(now, GossipInput::Tick, out);
     }
 

@@ -1,24 +1,33 @@
 //! `shoal drain`: prepares a node for a pause. It remains an owner of its data; a restart ends the drain.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
+use shoal_client::Client;
+use shoal_protocol::client::Status;
+use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Presence;
 
-use super::layout;
+use super::{layout, redundancy};
 use crate::connection::Connect;
-use crate::terminal::failure::Failure;
+use crate::terminal::failure::{Failure, NOT_SERVING};
 use crate::terminal::output::Output;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Name or id of the node.
     node: String,
+    /// Drain the node even if partitions are under-replicated, or another node is drained.
+    #[arg(long)]
+    force: bool,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     let node = layout::find(&client, &args.node).await?;
+    if !args.force {
+        check_may_stop(&client, node, &args.node).await?;
+    }
     loop {
         let status = client.drain(node).await?;
         let member = status.members.iter().find(|member| member.endpoint.node == node);
@@ -33,5 +42,33 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     out.line(format_args!("{} can be stopped now; it takes requests again after a restart", args.node))
 }
 
+/// Fails unless the cluster can do without the node within `PATIENCE`.
+async fn check_may_stop(client: &Client, node: NodeId, name: &str) -> Result<(), Failure> {
+    let began = Instant::now();
+    loop {
+        let is_rebalancing = client.layouts().await?.active.len() > 1;
+        let Some(reason) = objection(&client.status().await?, node, is_rebalancing) else { return Ok(()) };
+        if began.elapsed() >= PATIENCE {
+            return Err(Failure::new(NOT_SERVING, format!("{name} was not drained: {reason}"))
+                .hint("bring the other nodes back first; with --force, requests can fail while this one is stopped"));
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+}
+
+/// Returns why the node should not be stopped now.
+fn objection(status: &Status, node: NodeId, is_rebalancing: bool) -> Option<String> {
+    let others = || status.members.iter().filter(|member| member.in_layout && member.endpoint.node != node);
+    // A node that is the only cause may be stopped for its repair.
+    let is_only_cause = !is_rebalancing && others().all(|member| member.is_complete());
+    if status.under_replicated_partitions > 0 && !is_only_cause {
+        return Some(redundancy::summary(status));
+    }
+    let drained = others().find(|member| member.presence != Presence::Stays)?;
+    Some(format!("{} is drained, and has not restarted yet", drained.endpoint.name))
+}
+
+/// Time for which a refusal is put off. Guess: enough for a node that has just restarted to be confirmed.
+const PATIENCE: Duration = Duration::from_secs(5);
 /// Interval between checks whether the node is ready.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);

@@ -12,7 +12,7 @@ use shoal_client::Client;
 use shoal_protocol::client::{MemberStatus, Status};
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, Layouts, RoleChange};
 use shoal_protocol::id::NodeId;
-use shoal_protocol::layout::{NodeRole, NodeState};
+use shoal_protocol::layout::NodeRole;
 use shoal_protocol::member::Liveness;
 use shoal_server::auth::secret::node_id;
 use shoal_server::json::reports;
@@ -94,7 +94,7 @@ pub(crate) struct Remove {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Wait {
-    /// Wait until the data has moved.
+    /// Wait until the data has moved, and no partition is under-replicated.
     #[arg(long)]
     wait: bool,
 }
@@ -300,7 +300,7 @@ async fn plan(client: &Client, out: &mut Output) -> Result<(), Failure> {
         return out.document(&reports::layouts(layouts));
     }
     if layouts.nodes.iter().all(|node| node.staged.is_none()) && layouts.active.len() < 2 {
-        // The older layout ends as soon as a quorum has the data.
+        // A node that catches up receives data under one layout.
         let transfer = reports::total_progress(&client.repair().await?);
         if transfer.left > 0 {
             return out.line(format_args!("no change is staged, but data is still moving: {}", line(&transfer, false)));
@@ -349,7 +349,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
             node.node.to_string(),
             role(|role| role.zone.clone()),
             role(|role| role.weight.to_string()),
-            role(|role| reports::role_word(role.state).to_owned()),
+            if node.has_left { "left".to_owned() } else { role(|role| reports::role_word(role.state).to_owned()) },
             change(node.partitions.0, node.partitions.1),
             node.staged.as_ref().map_or_else(|| "-".to_owned(), staged),
         ];
@@ -360,10 +360,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
     };
 
     // A removed node stays in the layout. Once its name is forgotten, only `--json` lists it.
-    let is_shown = |node: &&LayoutNode| {
-        let is_leaving = node.role.as_ref().is_some_and(|role| role.state == NodeState::Leaving);
-        !(is_leaving && node.name.is_empty() && node.partitions == (0, 0) && node.staged.is_none())
-    };
+    let is_shown = |node: &&LayoutNode| !(node.has_left && node.name.is_empty() && node.staged.is_none());
     std::iter::once(head.into_iter().map(str::to_owned).collect())
         .chain(layouts.nodes.iter().filter(is_shown).map(row))
         .collect()

@@ -11,6 +11,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::member::{Liveness, Presence};
 use shoal_server::json::reports;
 
+use super::redundancy;
 use super::status::or_dash;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
@@ -42,12 +43,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 pub(crate) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>> {
     let head = ["NAME", "NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "HOLDER", "VERSION", "INCARNATION"];
     let row = |member: &MemberStatus| {
-        let MemberStatus { endpoint, version, incarnation, in_layout, catching_up, .. } = member;
-        let layout = match (in_layout, catching_up) {
-            (true, true) => "catching up",
-            (true, false) => "yes",
-            (false, _) => "no",
-        };
+        let MemberStatus { endpoint, version, incarnation, in_layout, .. } = member;
+        let layout = if *in_layout { redundancy::fault(member).unwrap_or("yes") } else { "no" };
         vec![
             endpoint.name.clone(),
             endpoint.node.to_string(),

@@ -7,7 +7,7 @@ use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::json::reports;
 use shoal_server::tls::https_certificate::HttpsAuthority;
 
-use super::{members, transfer};
+use super::{members, redundancy, transfer};
 use crate::connection::Connect;
 use crate::connection::config::{ConfigSource, is_complete, operator_of, url_of};
 use crate::terminal::failure::{CONFIG, Failure, NOT_SERVING};
@@ -62,6 +62,7 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
         }
         Err(reason) => out.line(format_args!("serving   no: {reason}"))?,
     }
+    out.line(format_args!("replicas  {}", redundancy::summary(&status)))?;
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
     out.line(format_args!("purged    {}", reports::purged(&status)))?;
     for member in status.members.iter().filter(|member| member.progress.bytes_done + member.progress.bytes_left > 0) {

@@ -33,6 +33,10 @@ pub enum Rule {
     NeverAbsent,
     /// A former owner keeps a partition while any active layout lists it as a holder.
     PastOwner,
+    /// Every node that receives a partition has pulled it before the older layout is retired.
+    EveryReceiver,
+    /// A former owner hands a partition over to every owner before it drops it.
+    EveryOwner,
     /// A former owner ends its anti-entropy exchanges of a partition when it drops the partition.
     CopiesNothingBack,
     /// All members of a first layout vote for it.
@@ -240,7 +244,7 @@ impl Rule {
         Self::FloorsAreKnown,
     ];
     /// The rules of rebalancing and of formation.
-    pub const LAYOUTS: [Self; 11] = [
+    pub const LAYOUTS: [Self; 13] = [
         Self::EveryQuorum,
         Self::PullsFromEnough,
         Self::PullsFromFenced,
@@ -251,6 +255,8 @@ impl Rule {
         Self::RecoversFromEnough,
         Self::NeverAbsent,
         Self::PastOwner,
+        Self::EveryReceiver,
+        Self::EveryOwner,
         Self::AllVote,
     ];
 

@@ -313,6 +313,7 @@ mod tests {
         assert_eq!((rig.refusals.len(), std::mem::take(&mut rig.reads)), (0, BTreeSet::from([CellId(2)])));
         let status = rig.status();
         assert!(status.serving.unwrap_err().contains("1 of 3") && status.members[0].is_reachable());
+        assert_eq!(status.under_replicated_partitions, 256);
 
         rig.stored(0, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Failed(StoreFailure::Full));

@@ -2,7 +2,7 @@
 
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, ClusterId, LayoutId, NodeId};
-use shoal_protocol::member::{Member, Presence};
+use shoal_protocol::member::{Member, MemberCondition, Presence};
 use shoal_protocol::object::Limits;
 use shoal_storage::StoreBudget;
 
@@ -86,6 +86,7 @@ impl NodeConfig {
             boot_nonce: self.boot_nonce,
             layouts,
             presence: Presence::Stays,
+            condition: MemberCondition::Incomplete,
             features: Features::OWN,
         }
     }

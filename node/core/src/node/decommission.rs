@@ -86,7 +86,8 @@ impl Node {
         OwnData {
             is_synced: self.is_synced(),
             is_searching_hints: self.repairs.handoff_calls.is_searching(),
-            has_leftovers: self.has_leftovers() || is_awaited,
+            // A member hands its leftovers over after its restart. They can wait for an owner that is down.
+            has_leftovers: left.is_some() && self.has_leftovers() || is_awaited,
         }
     }
 }

@@ -7,9 +7,10 @@
 
 use shoal_gossip::{Input as GossipInput, Output};
 use shoal_protocol::id::NodeId;
-use shoal_protocol::member::{Liveness, Member};
+use shoal_protocol::member::{Liveness, Member, MemberCondition};
 use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::{Instant, Now};
+use shoal_storage::DiskSpace;
 
 use super::clocks::ClockReport;
 use super::{Effect, Node, Parcel, role};
@@ -90,10 +91,39 @@ impl Node {
         }
     }
 
+    /// Spreads the condition of this node's replicas, if it has changed.
+    pub(super) fn spread_condition(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let condition = self.condition(now.instant);
+        if self.cluster.peers.gossip.own().condition != condition {
+            let own = Member { condition, ..self.own_member() };
+            self.gossip(now, GossipInput::Describe(own), out);
+        }
+    }
+
+    pub(super) fn condition(&self, now: Instant) -> MemberCondition {
+        let is_current = self.directory_check.is_proven() && !self.tombstone_gc.is_outdated();
+        if self.cells.iter().any(|(_, replica)| !replica.store().is_serving()) {
+            MemberCondition::StoreFailed
+        } else if self.cells.iter().any(|(_, replica)| replica.is_stalled(now)) {
+            MemberCondition::DiskStalled
+        } else if self.cells.iter().any(|(_, replica)| replica.store().free_space() >= DiskSpace::Low) {
+            MemberCondition::DiskFull
+        } else if is_current && self.is_synced() && !self.cluster.replaced.contains_key(&self.config.node) {
+            MemberCondition::Working
+        } else {
+            MemberCondition::Incomplete
+        }
+    }
+
     /// Returns this node's own description.
     pub(super) fn own_member(&self) -> Member {
         let layouts = self.cluster.metadata.layouts().iter().map(|layout| layout.id());
-        Member { presence: self.presence(), ..self.config.member(self.cells.incarnations(), layouts.collect()) }
+        let condition = self.cluster.peers.gossip.own().condition;
+        Member {
+            presence: self.presence(),
+            condition,
+            ..self.config.member(self.cells.incarnations(), layouts.collect())
+        }
     }
 
     pub(super) fn is_suspect(&self, node: NodeId) -> bool {

@@ -14,6 +14,7 @@ use super::work::StepContext;
 use super::{Effect, Node, PeerTag};
 use crate::cluster::directory_check::DirectoryCheck;
 use crate::cluster::rebalancing::{self, RebalancingView};
+use crate::cluster::ring::Rings;
 use crate::decommission;
 use crate::repair::RepairInput;
 
@@ -73,6 +74,12 @@ impl Node {
                 rebalancing::Effect::Drop(partition) => self.drop_partition(cx, partition),
             }
         }
+    }
+
+    /// Returns the rings of the active layouts; `None` until there is a layout.
+    #[must_use]
+    pub const fn rings(&self) -> Option<&Rings> {
+        self.cluster.rings.as_ref()
     }
 
     pub(super) fn rebalancing_view(&self) -> RebalancingView<'_> {

@@ -52,6 +52,7 @@ impl OperatorView<'_> {
         let unusable = |node: NodeId| -> u32 {
             classes.iter().map(|class| after.placement(*class).unusable().get(&node).copied().unwrap_or(0)).sum()
         };
+        let parting = decommission::parting(rings, self.gossip, self.state.presence);
         let node = |node: NodeId| {
             let share = |shares: &SortedMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
             let (now, then) = (share(&now), share(&then));
@@ -59,6 +60,7 @@ impl OperatorView<'_> {
                 node,
                 name: self.name_of(node),
                 role: intent.nodes.get(&node).cloned(),
+                has_left: decommission::has_left_all_layouts(rings, node) && !parting.contains(&node),
                 staged: staged.get(&node).cloned(),
                 partitions: (now.partitions, then.partitions),
                 bytes: sizes.map(|_| (now.bytes, then.bytes)),
@@ -72,7 +74,7 @@ impl OperatorView<'_> {
             moves: classes.iter().map(|&class| moves(class, before, &after, sizes)).collect(),
             waits: rings.older().iter().map(|from| self.wait(RebalancingStep { from, to: target })).collect(),
             pulls: self.rebalancing.counts(),
-            parting: decommission::parting(rings, self.gossip, self.state.presence),
+            parting,
         }
     }
 

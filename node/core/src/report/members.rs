@@ -6,7 +6,7 @@ use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
 use shoal_protocol::healing::RepairProgress;
 use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::layout::{NodeRole, StoreMark};
-use shoal_protocol::member::{Liveness, Member, Presence};
+use shoal_protocol::member::{Liveness, Member, MemberCondition, Presence};
 
 use super::OperatorView;
 
@@ -32,6 +32,7 @@ impl OperatorView<'_> {
             in_layout: lists(member.node),
             catching_up: self.replaced.contains_key(&member.node) || is_other_store(member),
             presence: member.presence,
+            condition: member.condition,
             round_trip_us: self
                 .gossip
                 .round_trip(member.node)
@@ -48,6 +49,7 @@ impl OperatorView<'_> {
             in_layout: true,
             catching_up: self.replaced.contains_key(&node),
             presence: Presence::Stays,
+            condition: MemberCondition::Incomplete,
             round_trip_us: None,
             warnings: Vec::new(),
             progress: RepairProgress::default(),
@@ -63,6 +65,7 @@ impl OperatorView<'_> {
             catching_up: lists(self.own.node) && !self.state.is_synced
                 || self.rebalancing.lost_votes().nodes.contains(&self.own.node),
             presence: self.state.presence,
+            condition: self.gossip.own().condition,
             round_trip_us: None,
             warnings: Vec::new(),
             progress: RepairProgress::default(),

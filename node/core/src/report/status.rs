@@ -27,7 +27,8 @@ impl<T: Copy> ReportView<'_, T> {
         let mut members = self.view.members_status();
         let progress = self.repair.progress();
         members[0].progress = progress;
-        Status {
+        members[0].condition = self.health.condition;
+        self.view.with_redundancy(Status {
             node: self.view.own.node,
             name: self.view.own.name.to_owned(),
             cluster: self.view.own.cluster,
@@ -40,13 +41,15 @@ impl<T: Copy> ReportView<'_, T> {
             warnings: [self.shared_warnings(now, audience), self.warnings()].concat(),
             metrics: self.named_metrics(now, &progress),
             tombstone_gc: self.tombstone_gc.clone(),
-        }
+            under_replicated_partitions: 0,
+        })
     }
 
     /// Returns the members for another node, which shows them only to clients that may read every keyspace.
     pub(crate) fn members_report(&self, now: Instant) -> Vec<MemberStatus> {
         let mut members = self.view.members_status();
         members[0].progress = self.repair.progress();
+        members[0].condition = self.health.condition;
         members[0].warnings = self.shared_warnings(now, Audience::Readers);
         members
     }

@@ -114,7 +114,9 @@ impl OperatorView<'_> {
     pub(super) fn combine(&self, topic: &Topic, responses: &Responses) -> ClientResponse {
         let nodes = self.known_nodes().into_iter();
         match topic {
-            Topic::Status(status) => ClientResponse::Status(Box::new(confirmed((**status).clone(), responses))),
+            Topic::Status(status) => {
+                ClientResponse::Status(Box::new(self.with_redundancy(confirmed((**status).clone(), responses))))
+            }
             Topic::Members => ClientResponse::MemberViews(
                 nodes
                     .map(|(node, name)| {
@@ -157,6 +159,8 @@ fn confirmed(mut status: Status, responses: &Responses) -> Status {
         };
         member.linked &= own.is_some();
         member.catching_up |= own.is_some_and(|own| own.catching_up);
+        member.condition = own.map_or(member.condition, |own| own.condition);
+        member.presence = own.map_or(member.presence, |own| own.presence);
         member.progress = own.map(|own| own.progress).unwrap_or_default();
         for warning in own.iter().flat_map(|own| &own.warnings) {
             // All replicas of a collection warn of it.

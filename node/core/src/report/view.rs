@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_gossip::Gossip;
 use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
-use shoal_protocol::member::Presence;
+use shoal_protocol::member::{MemberCondition, Presence};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::WallTime;
 use shoal_storage::{DiskSpace, IndexStats, Memory, RowCounts, SizedCollection, WriteVolume};
@@ -91,6 +91,8 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) is_proven: bool,
     /// Whether the directory check allows weak and sloppy requests.
     pub(crate) serves_relaxed: bool,
+    /// The present condition, which gossip learns at the next tick.
+    pub(crate) condition: MemberCondition,
     /// Whether another process runs under this node's id.
     pub(crate) has_duplicate: bool,
     /// Whether other nodes refuse this process until another one has ended.

@@ -154,6 +154,7 @@ impl Sim {
         // All nodes must reach each other again, even if they believed each other down before.
         let is_well = |status: Status, nodes| {
             status.serving.is_ok()
+                && status.under_replicated_partitions == 0
                 && status.members.len() == nodes
                 && status.members.iter().all(MemberStatus::is_reachable)
                 && status.members.iter().all(|member| !member.catching_up)

@@ -174,6 +174,19 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["1"],
         ..THREE
     }),
+    // In these two, the world counts the copies.
+    ("a_slow_join_takes_no_copy_away", Story {
+        newcomers: 1,
+        steps: &[Write(0, "1"), Pause(5), Hush(3, Talk::Repair), On(3), Pause(30), Off(1), Shows(3, &["1"])],
+        ends: &["1"],
+        ..THREE
+    }),
+    ("a_past_owner_keeps_a_write_that_an_absent_owner_has_missed", Story {
+        newcomers: 1,
+        steps: &[Off(1), Write(0, "1"), On(3), Pause(30)],
+        ends: &["1"],
+        ..THREE
+    }),
     ("writes_to_old_holders_that_do_not_know_the_next_layout_are_not_lost", Story {
         newcomers: 3,
         steps: &[

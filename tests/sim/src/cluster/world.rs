@@ -8,6 +8,7 @@
 mod agenda;
 mod bandwidth;
 mod clients;
+mod copies;
 mod event_loop;
 mod exchanges;
 mod hardware;
@@ -73,6 +74,7 @@ pub struct World {
     pub mutant: Option<Mutant>,
     /// The messages between nodes, if a test wants to see them.
     pub overheard: Option<Overheard>,
+    copies: copies::KeyCopies,
     /// The principal of each client that is no operator.
     pub principals: BTreeMap<usize, Arc<Principal>>,
     /// Whether inputs take processor time, and disks and links have a finite bandwidth. Once set, it must stay so.
@@ -205,6 +207,7 @@ impl World {
             metrics: BTreeMap::new(),
             mutant: None,
             overheard: None,
+            copies: Default::default(),
             principals: BTreeMap::new(),
             is_timed: false,
             draws_tenants: false,

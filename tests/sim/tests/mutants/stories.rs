@@ -29,6 +29,10 @@ rules! {
         Mutant::Breaks(Rule::EveryQuorum), old_holders_serve_until_the_new_ones_have_everything;
     a_past_owner_that_drops_too_early_is_seen:
         Mutant::Breaks(Rule::PastOwner), old_holders_serve_until_the_new_ones_have_everything;
+    a_layout_retired_before_a_receiver_has_pulled_is_seen:
+        Mutant::Breaks(Rule::EveryReceiver), a_slow_join_takes_no_copy_away;
+    handing_over_to_one_owner_is_seen:
+        Mutant::Breaks(Rule::EveryOwner), a_past_owner_keeps_a_write_that_an_absent_owner_has_missed;
     a_layout_retired_with_too_few_synced_nodes_is_seen:
         Mutant::Breaks(Rule::Syncs), old_holders_serve_until_the_new_ones_have_everything;
     a_layout_retired_with_too_few_fenced_nodes_is_seen:

@@ -1,8 +1,8 @@
-//! What an operator sees of long and of failing repairs, and the rate limit of a running cluster.
+//! What an operator sees of redundancy, of long and of failing repairs, and the rate limit of a running cluster.
 
 use shoal_protocol::healing::RateOverride;
-use shoal_sim::cluster::faults::Act::{Boot, Crash, Hear, Hush, Wipe};
-use shoal_sim::cluster::faults::Talk;
+use shoal_sim::cluster::faults::Act::{Boot, Crash, Disk, Hear, Hush, Wipe};
+use shoal_sim::cluster::faults::{DiskAct, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
 
 #[test]
@@ -54,4 +54,40 @@ fn every_node_warns_of_a_stalled_repair_unless_the_peer_is_down() {
     stage.act(Hear(2));
     stage.pause(240);
     assert_eq!(stage.status(0).warnings, [""; 0]);
+}
+
+#[test]
+fn all_nodes_count_the_partitions_of_a_holder_that_is_down_or_incomplete() {
+    let mut stage = Stage::new(4);
+    stage.create_as("app", USUAL);
+    assert_eq!(stage.sum("partitions_under_replicated"), 0);
+
+    stage.act(Wipe(3));
+    let count = stage.status(0).under_replicated_partitions;
+    assert!((150..=220).contains(&count), "a status does not wait for gossip: {count}");
+    stage.pause(30);
+    assert_eq!(stage.sum("partitions_under_replicated"), 3 * count);
+
+    stage.act(Hush(3, Talk::Repair));
+    stage.act(Boot(3));
+    stage.pause(30);
+    assert_eq!(stage.sum("partitions_under_replicated"), 4 * count);
+    stage.act(Hear(3));
+    stage.pause(240);
+    assert_eq!(stage.sum("partitions_under_replicated"), 0);
+}
+
+#[test]
+fn every_node_warns_of_a_failed_store_and_counts_its_partitions() {
+    let mut stage = Stage::new(3);
+    let app = stage.create_as("app", USUAL);
+    // The disk fails at each attempt to reopen the store. Being slow, it makes at most one between two writes.
+    stage.act(Disk(2, DiskAct::Slow(1_000)));
+    for key in 0..20 {
+        stage.act(Disk(2, DiskAct::ErrorIn(1)));
+        stage.write(app, key..key + 1, None);
+        stage.pause(1);
+    }
+    assert!((0..3).all(|node| stage.warnings(node).contains("node-2 has a failed store")));
+    assert_eq!(stage.sum("partitions_under_replicated"), 3 * 256);
 }

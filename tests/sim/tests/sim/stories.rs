@@ -71,6 +71,8 @@ stories! {
     a_write_after_a_delete_stays_when_a_hint_arrives_late
     a_cluster_moves_to_other_machines_during_writes_without_losses
     old_holders_serve_until_the_new_ones_have_everything
+    a_slow_join_takes_no_copy_away
+    a_past_owner_keeps_a_write_that_an_absent_owner_has_missed
     writes_to_old_holders_that_do_not_know_the_next_layout_are_not_lost
     a_new_node_pulls_nothing_from_a_node_that_is_catching_up
     a_node_that_lacks_a_layout_neither_reads_nor_writes_under_the_previous_one

@@ -325,7 +325,8 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         }
         IntentCommand::Remove(node) => {
             may_leave(node, state)?;
-            remove(&[node], When::Now, state, peers)
+            // The active layouts may be waiting for this very node.
+            remove(&[node], When::Unconditionally, state, peers)
         }
         IntentCommand::Commit if state.staged().is_empty() => {
             Err(refused("nothing is staged; see `shoal cluster plan`"))

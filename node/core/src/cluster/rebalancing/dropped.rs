@@ -2,8 +2,8 @@
 //! holder.
 //!
 //! Shape: every store lists its partitions when only one layout is left, and before it closes a day. Those that this node no longer owns,
-//! the *leftovers*, are compared with one of their owners until it has all their content. Otherwise a late hint, or
-//! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
+//! the *leftovers*, are compared with each of their owners until it has all their content. Otherwise a late hint, or
+//! a write that an owner has missed, would lose a copy. Then the partition is noted as lost, so that this
 //! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
 //! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
 //! Source: docs/design/layouts.md#rebalancing.
@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
 use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, DropId};
@@ -23,6 +23,8 @@ use super::{Effect, RebalancingView};
 pub(super) struct DroppedPartitions {
     /// Partitions that need anti-entropy, because their owners may lack something.
     pub(super) unsynced_leftovers: BTreeSet<Partition>,
+    /// The owners that have all content of such a partition, each with its store at that time.
+    handed_to: BTreeSet<(Partition, NodeId, Option<Actor>)>,
     /// Partitions to delete as soon as their loss is noted durably.
     partitions: BTreeSet<Partition>,
     /// Partitions that are being deleted. This node does not count as their holder, and pulls none of them.
@@ -37,6 +39,14 @@ pub(super) fn search(view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
 }
 
 impl DroppedPartitions {
+    /// Forgets the handovers that the new layouts make void, and searches for leftovers.
+    pub(super) fn layouts_changed(&mut self, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
+        self.handed_to.retain(|(partition, node, _)| {
+            view.is_given_away(*partition) && view.rings.is_some_and(|rings| rings.is_owner(*node, *partition))
+        });
+        search(view, out);
+    }
+
     /// Handles the list of partitions of which a store has rows.
     pub(super) fn listed(
         &mut self,
@@ -55,6 +65,10 @@ impl DroppedPartitions {
         self.give_up(void, out);
         self.unsynced_leftovers.retain(|partition| view.is_given_away(*partition));
         self.unsynced_leftovers.extend(leftovers);
+        // The owner that was missing may have been removed.
+        let done: BTreeSet<Partition> =
+            self.unsynced_leftovers.iter().copied().filter(|partition| self.is_handed_over(view, *partition)).collect();
+        self.give_up(done, out);
         out.push(Effect::ExchangeLeftovers);
     }
 
@@ -73,15 +87,29 @@ impl DroppedPartitions {
             // This node owns the partition again.
             self.unsynced_leftovers.remove(&partition);
         } else if view.rings.is_some_and(|rings| rings.is_owner(with, partition)) {
-            self.unsynced_leftovers.remove(&partition);
+            self.handed_to.insert((partition, with, view.metadata.state().incarnation(with)));
+            // Only an early drop leaves exchanges behind that could copy rows back.
+            let is_early = Rule::EveryOwner.is_broken() || Rule::CopiesNothingBack.is_broken();
+            if !is_early && !self.is_handed_over(view, partition) {
+                return;
+            }
             self.give_up([partition].into(), out);
         }
         out.push(Effect::ExchangeLeftovers);
     }
 
+    /// Returns whether the newest store of each owner has all of this node's content of a partition.
+    fn is_handed_over(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
+        let has_all =
+            |node: NodeId| self.handed_to.contains(&(partition, node, view.metadata.state().incarnation(node)));
+        view.rings.is_some_and(|rings| rings.each_owner(partition).all(has_all))
+    }
+
     /// Notes that the data of these partitions is lost. `drop_rows` deletes the rows when that is durable.
     fn give_up(&mut self, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) {
         if !partitions.is_empty() {
+            self.unsynced_leftovers.retain(|partition| !partitions.contains(partition));
+            self.handed_to.retain(|(partition, ..)| !partitions.contains(partition));
             self.partitions.extend(&partitions);
             out.push(Effect::NoteLoss(partitions));
         }

@@ -4,7 +4,8 @@
 //! Shape: `RebalancingStep` has two rings. If the same stores hold a partition under both, every quorum under one is a
 //! quorum under the other, and nothing moves. Otherwise each new holder pulls the partition from P old ones.
 //! The older layout can be retired when, for every partition, F old holders are fenced and S new ones are
-//! synced (see `Numbers`). Also, a majority of its members must be fenced: then the node that retires it
+//! synced (see `Numbers`), among them every *receiver*: a new holder that is no old one.
+//! Also, a majority of its members must be fenced: then the node that retires it
 //! knows every keyspace acknowledged under it.
 //! Source: docs/design/layouts.md#rebalancing. A layout is retired as a whole
 //! (docs/decisions/0019).
@@ -13,6 +14,7 @@
 use std::collections::BTreeSet;
 
 use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
+use shoal_storage::rules::Rule;
 
 use super::{Ring, partitions};
 
@@ -78,6 +80,11 @@ impl RebalancingStep<'_> {
         let class = partition.class;
         let (old, new) = (&self.from.preference(partition).primaries, &self.to.preference(partition).primaries);
         let is_synced = |node: &NodeId| evidence.synced.contains(&(*node, class));
+        // This rule would hide most histories in which S is too small.
+        let awaits_receivers = !Rule::EveryReceiver.is_broken() && !Rule::Syncs.is_broken();
+        if awaits_receivers && !evidence.suffices(new, new.len(), |node| old.contains(node) || is_synced(node)) {
+            return false;
+        }
         evidence.suffices(old, self.from.numbers(class).fences(), |node| evidence.fenced.contains(node))
             && (!self.moves(partition) || evidence.suffices(new, self.to.numbers(class).syncs(), is_synced))
     }
@@ -135,7 +142,8 @@ mod tests {
         let step = RebalancingStep { from: &three, to: &four };
         assert!(!is_over(step, &[1], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 2], &[1, 2, 3, 4]));
-        assert!(is_over(step, &[1, 3], &[1, 2, 4]), "any one holder may be missing");
+        assert!(is_over(step, &[1, 3], &[1, 2, 4]), "a holder that receives nothing may be missing");
+        assert!(!is_over(step, &[1, 2, 3], &[1, 2, 3]), "a receiver may not");
         assert!(!is_over(step, &[1, 2, 3], &[1, 4]));
         assert!(!is_over(step, &[4, 1], &[1, 2, 3, 4]), "the fence of a new holder does not count");
     }

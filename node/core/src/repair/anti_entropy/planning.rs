@@ -20,14 +20,16 @@ impl Repair {
                 shared.entry(*node).or_default().insert(*partition);
             }
         }
-        self.schedule.hold(self.now, &shared);
-        let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
-        self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
-        self.let_damage_go(&held);
         // A walk from before a partition was given away can lack its last writes.
         let was_left = |partition| self.held.get(partition).is_some_and(|held| held.is_leftover);
         let left = held.partitions.iter().filter(|(partition, held)| held.is_leftover && !was_left(*partition));
         let left: BTreeSet<Partition> = left.map(|(partition, _)| *partition).collect();
+        self.schedule.forget(&left);
+
+        self.schedule.hold(self.now, &shared);
+        let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
+        self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
+        self.let_damage_go(&held);
         self.interrupt_walks(|partition| left.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken());
 
         self.states.keyspaces = held.keyspaces;

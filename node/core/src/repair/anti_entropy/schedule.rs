@@ -80,6 +80,13 @@ impl Schedule {
         Self { period, rng: ChaCha8Rng::from_seed(seed), peers, wanted, given_to }
     }
 
+    /// Forgets the exchanges of some partitions, so that the next `hold` plans one with each of their peers.
+    pub(crate) fn forget(&mut self, partitions: &BTreeSet<Partition>) {
+        for peer in self.peers.values_mut() {
+            peer.shared.retain(|partition, _| !partitions.contains(partition));
+        }
+    }
+
     /// Sets which partitions this node shares with each peer.
     pub(crate) fn hold(&mut self, now: Instant, shared: &BTreeMap<NodeId, BTreeSet<Partition>>) {
         for (node, peer) in self.peers.iter_mut() {

@@ -30,11 +30,11 @@ export function nodesOf({ status, views, layouts, repair }) {
 
 // Returns what a person should know, the worst first. There is always one finding at least.
 export function findings(cluster) {
-  const found = [ofOwnNode, ofAbsence, ofLinks, ofRepair, ofMovement].flatMap((judge) => judge(cluster)).filter(Boolean);
+  const found = [ofOwnNode, ofAbsence, ofLinks, ofRepair, ofMovement, ofRedundancy].flatMap((judge) => judge(cluster)).filter(Boolean);
   if (found.length > 0) return found.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
   if (cluster.isLimited) return [{ level: '', title: `${cluster.status.name} sees no fault.`, advice: 'To see more of the cluster, the token needs the grant read:*.' }];
   const responding = cluster.nodes.length === 1 ? 'The only node responds' : `All ${cluster.nodes.length} nodes respond and reach each other`;
-  return [{ level: 'good', title: 'All is well.', advice: `${responding}, no handoffs are pending, and ${cluster.status.name} has no warnings.` }];
+  return [{ level: 'good', title: 'All is well.', advice: `${responding}, no partition is under-replicated, no handoffs are pending, and ${cluster.status.name} has no warnings.` }];
 }
 
 // Returns "n1 is", "n1 and n2 are", or "7 nodes are".
@@ -68,6 +68,11 @@ function ofAbsence({ nodes }) {
       ? 'Keys with three replicas can still be read and written. Start the node again, and it gets what it missed.'
       : 'Requests fail for keys that have too few replicas on the other nodes. Start each absent node again, or check the network.';
   return [{ level: isDown ? 'bad' : 'warn', title, advice, runbook: 'lost-node' }];
+}
+
+function ofRedundancy({ status: { under_replicated_partitions: count } }) {
+  const advice = 'They lack a complete and working replica. Do not stop another node.';
+  return [count > 0 && { level: 'warn', title: `${counted(count, 'under-replicated partition')}.`, advice, runbook: 'lost-node' }];
 }
 
 function ofLinks({ nodes }) {

@@ -4,6 +4,7 @@ import { chart } from './chart.js';
 import { badge, bytes, card, faint, link, make, number, percentDone, remark, table, total, update } from './dom.js';
 
 const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Response time'];
+const FAULTS = { disk_full: 'disk full', disk_stalled: 'disk hangs', store_failed: 'store failed' };
 
 export function overviewPage(page) {
   const charts = [
@@ -53,9 +54,11 @@ const bar = (percent, kind = '') => make('span', { class: `bar ${kind}` }, make(
 
 function health({ responds, isDown, member, place, holdsData, transfer }) {
   if (!responds) return isDown ? badge('down', 'bad') : badge('no response', 'warn');
+  if (FAULTS[member.condition]) return badge(FAULTS[member.condition], 'bad');
   if (transfer) return [badge(`receiving, ${percentDone(transfer)} %`, 'warn'), ' ', bar(percentDone(transfer))];
   if (member.catching_up) return badge('catching up', 'warn');
-  if (place?.role?.state === 'leaving') return holdsData ? badge('leaving', 'warn') : badge('has left');
+  if (place?.role?.state === 'leaving') return badge('leaving', 'warn');
+  if (place?.role?.state === 'left') return badge('has left');
   return holdsData ? badge('up', 'good') : badge('waits to join', 'warn');
 }
 

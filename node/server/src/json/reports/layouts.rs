@@ -7,11 +7,16 @@ use shoal_protocol::layout::{NodeRole, NodeState};
 
 /// Describes the layouts.
 pub fn layouts(layouts: &Layouts) -> Json {
-    let role = |role: &NodeRole| json!({ "zone": role.zone, "weight": role.weight, "state": role_word(role.state) });
+    let role = |role: &NodeRole, has_left: bool| {
+        let state = if has_left { "left" } else { role_word(role.state) };
+        json!({ "zone": role.zone, "weight": role.weight, "state": state })
+    };
     let node = |node: &LayoutNode| {
+        let published = node.role.as_ref().map(|one| role(one, node.has_left));
+        let staged = node.staged.as_ref().map(|one| role(one, false));
         json!({
-            "name": node.name, "node": node.node.to_string(), "role": node.role.as_ref().map(role),
-            "staged": node.staged.as_ref().map(role), "partitions_before": node.partitions.0,
+            "name": node.name, "node": node.node.to_string(), "role": published,
+            "staged": staged, "partitions_before": node.partitions.0,
             "partitions_after": node.partitions.1, "unusable": node.unusable,
             "bytes_before": node.bytes.map(|bytes| bytes.0), "bytes_after": node.bytes.map(|bytes| bytes.1),
         })

@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use shoal_protocol::client::{MemberStatus, MemberView, Status};
-use shoal_protocol::member::Liveness;
+use shoal_protocol::member::{Liveness, MemberCondition};
 
 /// Describes a node and its view of the others.
 pub fn status(status: &Status) -> Json {
@@ -12,6 +12,7 @@ pub fn status(status: &Status) -> Json {
         "version": status.version, "incarnation": status.incarnation.to_string(),
         "layout": status.layout.map(|layout| layout.to_string()),
         "serving": status.serving.is_ok(), "not_serving_because": status.serving.as_ref().err(),
+        "under_replicated_partitions": status.under_replicated_partitions,
         "members": members(&status.members),
         "warnings": status.warnings, "tombstone_gc": super::gc::document(status),
         "metrics": metrics.collect::<serde_json::Map<_, _>>(),
@@ -28,6 +29,7 @@ pub fn members(members: &[MemberStatus]) -> Json {
                 "weight": member.endpoint.weight, "addresses": member.endpoint.addresses,
                 "state": state_word(member.liveness), "linked": member.linked, "version": member.version,
                 "in_layout": member.in_layout, "catching_up": member.catching_up,
+                "condition": condition_word(member.condition),
                 "round_trip_us": member.round_trip_us, "progress": member.progress,
                 "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
             })
@@ -55,5 +57,15 @@ pub const fn state_word(liveness: Liveness) -> &'static str {
         Liveness::Suspect => "suspect",
         Liveness::Down => "down",
         Liveness::Left => "stopped",
+    }
+}
+
+const fn condition_word(condition: MemberCondition) -> &'static str {
+    match condition {
+        MemberCondition::Working => "working",
+        MemberCondition::Incomplete => "incomplete",
+        MemberCondition::DiskFull => "disk_full",
+        MemberCondition::DiskStalled => "disk_stalled",
+        MemberCondition::StoreFailed => "store_failed",
     }
 }

@@ -251,10 +251,16 @@ fn a_drained_node_refuses_clients_until_it_is_restarted() {
     servers.run(1, &["healthcheck"]).fails("not_serving", 4);
     // This client knows no other node.
     servers.run(1, &["counter", "add", "app/a/n", "1"]).fails("not_serving", 4);
+    servers.run(0, &["drain", "node2"]).fails("not_serving", 4);
     servers.stop(1);
+    assert!(servers.run(0, &["status"]).ok().contains("256 under-replicated partitions (node1: no response"));
     servers.run(0, &["counter", "add", "app/a/n", "1"]).ok();
     servers.start_again(1);
     servers.until_held_by(&[0, 1, 2]);
     assert_eq!(servers.run(1, &["counter", "get", "app/a/n"]).ok().trim(), "2");
     assert!(!servers.run(1, &["status"]).ok().contains("is draining"));
+
+    servers.stop(2);
+    servers.run(0, &["drain", "node1"]).fails("not_serving", 4);
+    servers.run(0, &["drain", "node1", "--force"]).ok();
 }

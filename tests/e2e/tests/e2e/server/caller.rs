@@ -23,7 +23,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::{Actor, ClusterId, NodeId, RequestId, ViewId};
-use shoal_protocol::member::{Member, Presence};
+use shoal_protocol::member::{Member, MemberCondition, Presence};
 use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::WallTime;
 use shoal_server::auth::AccessConfig;
@@ -318,6 +318,7 @@ pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {
             boot_nonce: 1,
             layouts: Vec::new(),
             presence: Presence::Stays,
+            condition: MemberCondition::Working,
             features: Features::OWN,
         },
         view: ViewId(0),

@@ -17,6 +17,7 @@ use shoal_storage::StoreBudget;
 use shoal_storage::engine::Doubt;
 
 use super::ANTI_ENTROPY_PERIOD;
+use super::copies::LoggedKeys;
 use super::event_loop::EventLoop;
 use super::open_calls::OpenCalls;
 use super::storage::Storage;
@@ -61,6 +62,7 @@ pub(super) struct Process {
     pub(super) clients: ClientConnections,
     pub(super) open_calls: OpenCalls,
     pub(super) event_loop: EventLoop,
+    pub(super) logged: LoggedKeys,
 }
 
 /// The client connections of one process.

@@ -54,6 +54,7 @@ impl World {
 
     /// Reports the violations of all running nodes, unless the history has failed already.
     pub(super) fn check_invariants(&mut self) {
+        self.check_copies();
         // A mutant tests the checkers that judge from outside, so they must notice it without help.
         if self.mutant.is_some() || !self.findings.is_empty() {
             return;

@@ -149,6 +149,7 @@ impl World {
                     clients,
                     open_calls: Default::default(),
                     event_loop: Default::default(),
+                    logged: Default::default(),
                 });
                 let text = format!("boot {}", host.boot);
                 self.trace_event(node, "boot", text.as_bytes(), || text.clone());
@@ -296,6 +297,7 @@ impl World {
 
     /// Gives an effect to the storage threads.
     pub(super) fn push_storage(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
+        self.note_copies(node, cell, &effect);
         let boot = self.hosts[node].boot;
         if self.mutant == Some(Mutant::AckBeforeSync)
             && let StoreEffect::Wal(WalEffect::Append(record)) = &effect
@@ -366,6 +368,7 @@ impl World {
                 if matches!(*done, StoreDone::Flushed { .. }) {
                     self.count("flushes");
                 }
+                self.note_synced_copies(node, cell, &done);
                 self.feed(node, Input::Stored { cell, done: *done });
             }
         }
