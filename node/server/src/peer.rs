@@ -2,7 +2,8 @@
 //!
 //! Shape: one task for each seed finds the node at its addresses. One task for each known node keeps a link
 //! to it. Names are resolved again at each attempt, and all their addresses are tried, because addresses
-//! change. Gossip reports nodes that no seed has named, and requests connections of its own. The address book
+//! change. DNS can be stale, so the IP address from which a node has connected is tried, too. Gossip
+//! reports nodes that no seed has named, and requests connections of its own. The address book
 //! keeps the nodes on disk, so a node needs a seed only for its first contact.
 //! Source: docs/design/membership.md#addresses.
 //! Invariants:
@@ -13,14 +14,19 @@
 //!   still dialed.
 
 pub(crate) mod address_book;
+mod known;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quinn::{ConnectError, Connecting, Connection, ConnectionError, Endpoint};
+use futures_util::StreamExt;
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
+use quinn::{ClientConfig, Connection, ConnectionError, Endpoint};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_core::node::Input;
@@ -28,12 +34,13 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Member;
 use tokio::net::lookup_host;
-use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use self::address_book::{AddressBook, Addresses};
+use self::known::KnownPeer;
+pub(crate) use self::known::PeerContact;
 use crate::config::ADDRESSES_COUNT_MAX;
 use crate::connection::closing::close;
 use crate::connection::event::{Event, EventSender};
@@ -41,7 +48,7 @@ use crate::connection::gossip::{Opened, gossip};
 use crate::connection::links::{DialPurpose, call_peer};
 use crate::connection::outbox::LinkEnd;
 use crate::quic::endpoint::{self, DialerSides};
-use crate::tls::{NODE_SERVER_NAME, untrusted};
+use crate::tls::{NODE_SERVER_NAME, PeerIdentity, untrusted};
 
 /// The known nodes, and what is needed to dial them.
 pub(crate) struct PeerLinks {
@@ -51,21 +58,6 @@ pub(crate) struct PeerLinks {
     /// Only the first loop keeps it.
     book: Option<AddressBook>,
     rng: ChaCha8Rng,
-}
-
-/// A node that this process or an earlier one has connected to, or has heard of by gossip.
-#[derive(Default)]
-struct KnownPeer {
-    /// The latest description of the node, from itself or from others.
-    member: RefCell<Option<Member>>,
-    /// Its addresses in the address book, until this process learns newer ones.
-    remembered: RefCell<Vec<String>>,
-    /// The seed at which the node responded, in case the node does not know its own address.
-    found_at: RefCell<Option<String>>,
-    /// Notified when there is a reason to dial now.
-    wake: Notify,
-    /// The endpoint of the link, if the loop's own one does not reach the right loop of the node.
-    endpoint: OnceCell<Endpoint>,
 }
 
 impl PeerLinks {
@@ -95,19 +87,14 @@ impl PeerLinks {
     }
 
     /// Notes the description of a node. Begins to keep a link to it, or dials it at once if there is no link.
-    pub(crate) fn learn(&mut self, member: &Member, found_at: Option<&str>) {
+    pub(crate) fn learn(&mut self, member: &Member, contact: Option<PeerContact>) {
         if member.node == self.own {
             return;
         }
         let known = self.know(member.node);
-        if known.member.replace(Some(member.clone())).is_none() && self.book.is_some() {
+        if known.learn(member, contact) && self.book.is_some() {
             info!(node = %member.node, name = member.name, addresses = ?member.advertise_peer, "found a node");
         }
-        known.remembered.take();
-        if found_at.is_some() {
-            known.found_at.replace(found_at.map(str::to_owned));
-        }
-        known.wake.notify_one();
         if let Some(book) = &mut self.book {
             book.note(member.node, known.addresses());
         }
@@ -160,22 +147,6 @@ impl PeerLinks {
     }
 }
 
-impl KnownPeer {
-    /// Returns the addresses to try: those that the node advertises, then the seed where it was found, then
-    /// those in the address book.
-    fn addresses(&self) -> Vec<String> {
-        let mut addresses = self.member.borrow().as_ref().map_or_else(Vec::new, |member| member.advertise_peer.clone());
-        addresses.truncate(ADDRESSES_COUNT_MAX);
-        let others = self.found_at.borrow().iter().chain(self.remembered.borrow().iter()).cloned().collect::<Vec<_>>();
-        for address in others.into_iter().take(ADDRESSES_COUNT_MAX) {
-            if !addresses.contains(&address) {
-                addresses.push(address);
-            }
-        }
-        addresses
-    }
-}
-
 async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
     let mut told = None;
     let mut complaint = Complaint::default();
@@ -210,13 +181,15 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
 }
 
 async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
-    for name in known.addresses() {
-        for address in resolve(&name).await {
-            let (was_up, end) = dialer.gossip(address, node).await;
-            debug!(%node, %address, %end, "gossip connection ended");
-            if was_up {
-                return;
-            }
+    let side = dialer.sides.borrow().gossip.clone();
+    let mut used = Vec::new();
+    while let Some(connection) =
+        reach(node, &known, &mut used, |address| dialer.connect(&dialer.endpoint, side.clone(), address)).await
+    {
+        let (was_up, end) = dialer.gossip(&connection, node).await;
+        debug!(%node, address = %connection.remote_address(), %end, "gossip connection ended");
+        if was_up {
+            return;
         }
     }
     // The send fails only if the node is stopping, which needs no handling.
@@ -225,20 +198,60 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
 
 /// Keeps a link to a node: dials again whenever an attempt fails or the link ends.
 async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
-    let mut complaint = Complaint::default();
+    let connect =
+        |address| dialer.connect(known.endpoint.get().unwrap_or(&dialer.endpoint), dialer.peer_side(), address);
     loop {
-        for name in known.addresses() {
-            for address in resolve(&name).await {
-                let began = tokio::time::Instant::now();
-                let end = dialer.link(address, node, &known.endpoint).await;
-                debug!(%node, %address, %end, "link ended");
-                complaint.note(&name, &end);
-                if began.elapsed() > WAIT_MAX {
-                    waits.reset();
-                }
+        let mut used = Vec::new();
+        while let Some(connection) = reach(node, &known, &mut used, connect).await {
+            let (began, address) = (tokio::time::Instant::now(), connection.remote_address());
+            let end = dialer.link(connection, node, &known.endpoint).await;
+            debug!(%node, %address, %end, "link ended");
+            known.complaint.borrow_mut().note(&address.to_string(), &end);
+            if began.elapsed() > WAIT_MAX {
+                waits.reset();
+                break;
             }
         }
         let _ = timeout(waits.next(), known.wake.notified()).await;
+    }
+}
+
+/// Connects to a node at an address that is not `used`, and adds that address. Attempts overlap as in Happy Eyeballs (RFC 8305),
+/// so a silent address or name server hardly delays the others. All begin anew when the node has moved.
+async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
+    node: NodeId,
+    known: &KnownPeer,
+    used: &mut Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> Option<Connection> {
+    loop {
+        let (skipped, connect) = (&used.clone(), &connect);
+        let attempt = |(rank, name): (u32, String)| async move {
+            tokio::time::sleep(ATTEMPT_DELAY * rank).await;
+            for address in resolve(&name).await.into_iter().filter(|address| !skipped.contains(address)) {
+                match connect(address).await {
+                    Ok(connection) if PeerIdentity::of(&connection).check_node(node).is_ok() => {
+                        return Some((address, connection));
+                    }
+                    Ok(_) => debug!(%node, %address, "the address belongs to another node"),
+                    Err(end) => {
+                        debug!(%node, %address, %end, "cannot connect");
+                        known.complaint.borrow_mut().note(&name, &end);
+                    }
+                }
+            }
+            None
+        };
+
+        let attempts: FuturesUnordered<_> = (0..).zip(known.addresses()).map(attempt).collect();
+        let mut connected = attempts.filter_map(std::future::ready);
+        let moved = pin!(known.moved.notified());
+        if let Either::Left((first, _)) = select(connected.next(), moved).await {
+            let (address, connection) = first?;
+            used.push(address);
+            return Some(connection);
+        }
+        used.clear();
     }
 }
 
@@ -268,26 +281,24 @@ impl Dialer {
     }
 
     /// Exchanges gossip on a new connection until it ends. Returns whether the hellos succeeded.
-    async fn gossip(&self, address: SocketAddr, node: NodeId) -> (bool, LinkEnd) {
-        let side = self.sides.borrow().gossip.clone();
-        let connecting = self.endpoint.connect_with(side, address, NODE_SERVER_NAME);
-        let connection = match self.connect(connecting).await {
-            Ok(connection) => connection,
-            Err(end) => return (false, end),
-        };
+    async fn gossip(&self, connection: &Connection, node: NodeId) -> (bool, LinkEnd) {
         let (was_up, end) = match connection.open_bi().await {
-            Ok((send, receive)) => gossip(&connection, send, receive, Opened::Here(node), &self.sender).await,
+            Ok((send, receive)) => gossip(connection, send, receive, Opened::Here(node), &self.sender).await,
             Err(error) => (false, failed(error)),
         };
-        close(&connection, &end).await;
+        close(connection, &end).await;
         (was_up, end)
     }
 
-    async fn connect(&self, connecting: Result<Connecting, ConnectError>) -> Result<Connection, LinkEnd> {
+    fn peer_side(&self) -> ClientConfig {
+        self.sides.borrow().peer.clone()
+    }
+
+    async fn connect(&self, from: &Endpoint, side: ClientConfig, address: SocketAddr) -> Result<Connection, LinkEnd> {
         if self.is_stopped.get() {
             return Err(LinkEnd::Stopping);
         }
-        match timeout(DIAL_WITHIN, connecting.map_err(failed)?).await {
+        match timeout(DIAL_WITHIN, from.connect_with(side, address, NODE_SERVER_NAME).map_err(failed)?).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(refused(&error).unwrap_or_else(|| failed(error))),
             Err(_) => Err(failed("no response")),
@@ -296,17 +307,16 @@ impl Dialer {
 
     /// Runs a link to the node's loop with the same index, until it ends. That node's kernel chooses the loop by a hash of
     /// both addresses, so this dials from one port after the other (docs/decisions/0080).
-    async fn link(&self, address: SocketAddr, node: NodeId, own: &OnceCell<Endpoint>) -> LinkEnd {
-        let mut misses_count = 0;
-        loop {
-            let from = own.get().unwrap_or(&self.endpoint);
-            let end = self.dial(from, address, DialPurpose::Link { node, misses_count }).await;
-            if !matches!(end, LinkEnd::OtherLoop) {
-                return end;
-            }
+    async fn link(&self, first: Connection, node: NodeId, own: &OnceCell<Endpoint>) -> LinkEnd {
+        let (address, mut misses_count) = (first.remote_address(), 0);
+        let mut end = self.call(first, DialPurpose::Link { node, misses_count }).await;
+        while matches!(end, LinkEnd::OtherLoop) {
             // Without a further socket, any loop will do.
             misses_count = self.change_port(own).map_or(u32::MAX, |()| misses_count + 1);
+            let from = own.get().unwrap_or(&self.endpoint);
+            end = self.dial(from, address, DialPurpose::Link { node, misses_count }).await;
         }
+        end
     }
 
     fn change_port(&self, own: &OnceCell<Endpoint>) -> std::io::Result<()> {
@@ -320,12 +330,13 @@ impl Dialer {
     }
 
     async fn dial(&self, from: &Endpoint, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
-        let side = self.sides.borrow().peer.clone();
-        let connecting = from.connect_with(side, address, NODE_SERVER_NAME);
-        let connection = match self.connect(connecting).await {
-            Ok(connection) => connection,
-            Err(end) => return end,
-        };
+        match self.connect(from, self.peer_side(), address).await {
+            Ok(connection) => self.call(connection, purpose).await,
+            Err(end) => end,
+        }
+    }
+
+    async fn call(&self, connection: Connection, purpose: DialPurpose) -> LinkEnd {
         let end = match connection.open_bi().await {
             Ok((send, receive)) => call_peer(&connection, receive, send, purpose, &self.sender).await,
             Err(error) => failed(error),
@@ -408,6 +419,8 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest time of an attempt. A handshake takes one round trip; its first packet is repeated after 0.3, 0.9
 /// and 2.1 s.
 const DIAL_WITHIN: Duration = Duration::from_secs(3);
+/// The head start of each of a node's addresses over the next one: the minimum of RFC 8305 §8.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 /// Delay after all addresses of a seed have responded. Its name may have more addresses by then.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(30);
 

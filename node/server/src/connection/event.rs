@@ -5,6 +5,7 @@
 //! channel for the response, because the task must wait for it.
 
 use std::cell::Cell;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -76,6 +77,7 @@ pub(crate) enum Event {
     /// requests follow.
     PeerHello {
         link: LinkId,
+        source: IpAddr,
         hello: PeerHello,
         outbox: Rc<Outbox>,
         verdict: oneshot::Sender<Result<PeerHello, RequestError>>,

@@ -108,7 +108,9 @@ pub(crate) async fn serve_peer(
         PeerIdentity::of(connection).check_node(from).map_err(LinkEnd::Refused)?;
 
         let arrival = Rc::clone(&outbox);
-        let verdict = sender.request(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
+        let source = connection.remote_address().ip();
+        let verdict =
+            sender.request(|verdict| Event::PeerHello { link, source, hello, outbox: arrival, verdict }).await?;
         send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
 
         let take = async |frame: Frame| {

@@ -269,8 +269,8 @@ impl EventLoop<'_> {
             Event::Metrics { reply_to } => {
                 let _ = reply_to.send(self.node.whole(|node, now, _| node.metrics(now.instant)));
             }
-            Event::PeerHello { link, hello, outbox, verdict } => {
-                let _ = verdict.send(self.greet(link, &hello, outbox));
+            Event::PeerHello { link, source, hello, outbox, verdict } => {
+                let _ = verdict.send(self.greet(link, source, &hello, outbox));
             }
             Event::LinkGone { link } => {
                 self.tracer.link_gone(link);

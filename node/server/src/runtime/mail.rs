@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::event_loop::StopStage;
 use crate::connection::gossip::IncomingGossip;
+use crate::peer::PeerContact;
 use crate::quic::endpoint::Sides;
 
 /// A message for one event loop.
@@ -34,8 +35,8 @@ pub(crate) enum LoopOrder {
     Abandon,
     /// Use another certificate for new connections.
     Renew(Arc<Sides>),
-    /// Keep a link to this node. `found_at` is the seed at which it has responded.
-    Learn { member: Arc<Member>, found_at: Option<String> },
+    /// Keep a link to this node.
+    Learn { member: Arc<Member>, contact: Option<PeerContact> },
     /// Close the connections to the earlier processes of this node.
     Supersede { node: NodeId, boot_nonce: u64 },
     /// Close the gossip connections to this node, because its link has ended.

@@ -3,6 +3,7 @@
 //! Invariants: every client is authenticated by the `Authenticator`. Refused clients are in the audit log, and
 //! refused nodes in the log. A stopping node accepts no new connections, except for gossip.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use crate::auth::{PresentedCredentials, jwks};
 use crate::connection::event::Event;
 use crate::connection::gossip::GossipLink;
 use crate::connection::outbox::Outbox;
+use crate::peer::PeerContact;
 use crate::runtime::mail::LoopOrder;
 
 impl EventLoop<'_> {
@@ -177,6 +179,7 @@ impl EventLoop<'_> {
     pub(super) fn greet(
         &mut self,
         link: LinkId,
+        source: IpAddr,
         hello: &PeerHello,
         outbox: Rc<Outbox>,
     ) -> Result<PeerHello, RequestError> {
@@ -184,7 +187,7 @@ impl EventLoop<'_> {
             self.admit(hello)?;
             let Member { node, boot_nonce, .. } = hello.member;
             self.connections.add_link(link, node, boot_nonce, outbox);
-            self.learn(hello.member.clone(), None);
+            self.learn(hello.member.clone(), Some(PeerContact::Source(source)));
         }
         Ok(self.hello())
     }
@@ -193,7 +196,7 @@ impl EventLoop<'_> {
     pub(super) fn found(&mut self, hello: &PeerHello, seed: String) -> Result<(), RequestError> {
         if !self.is_self(hello) {
             self.check(hello)?;
-            self.learn(hello.member.clone(), Some(seed.clone()));
+            self.learn(hello.member.clone(), Some(PeerContact::Seed(seed.clone())));
         }
         self.node.handle(Input::SeedFound { seed, node: hello.member.node });
         Ok(())

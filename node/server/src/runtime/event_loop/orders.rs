@@ -11,6 +11,7 @@ use shoal_protocol::member::Member;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{EventLoop, StopStage};
+use crate::peer::PeerContact;
 use crate::quic::endpoint::{self, Sides};
 use crate::runtime::mail::{LoopOrder, Mail};
 
@@ -64,8 +65,8 @@ impl EventLoop<'_> {
     }
 
     /// Lets every loop keep a link to a node.
-    pub(super) fn learn(&mut self, member: Member, found_at: Option<String>) {
-        self.order(LoopOrder::Learn { member: Arc::new(member), found_at });
+    pub(super) fn learn(&mut self, member: Member, contact: Option<PeerContact>) {
+        self.order(LoopOrder::Learn { member: Arc::new(member), contact });
     }
 
     /// Gives an order to all loops. This one follows it at once.
@@ -82,7 +83,7 @@ impl EventLoop<'_> {
                 endpoint::renew(&self.endpoint, &sides);
                 self.peers.renew(sides.dialer.clone());
             }
-            LoopOrder::Learn { member, found_at } => self.peers.learn(&member, found_at.as_deref()),
+            LoopOrder::Learn { member, contact } => self.peers.learn(&member, contact),
             LoopOrder::Supersede { node, boot_nonce } => self.connections.supersede(node, boot_nonce),
             LoopOrder::Unlink(node) => self.gossip_links.cut(&BTreeSet::from([node])),
             LoopOrder::DismissClients => {

@@ -161,3 +161,16 @@ async fn weights_reach_the_first_layout() {
     let status = status_when(&b, |status| status.members.len() == 2).await;
     assert_eq!(status.members[0].endpoint.weight, 70);
 }
+
+/// The name `localhost` acts as a stale record: it does not resolve to the address on which the node listens.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_node_is_reached_although_its_name_resolves_to_another_address() {
+    let data = tempfile::tempdir().unwrap();
+    let (at_a, at_b) = (free_address(), SocketAddr::from(([127, 0, 0, 23], free_address().port())));
+    let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_a, 1)).await.unwrap();
+    let advertise_peer = vec![format!("localhost:{}", at_b.port())];
+    let b = ServerConfig { advertise_peer, ..one_of_two(&data.path().join("b"), "b", at_b, at_a, 1) };
+    let _b = Server::start(b).await.unwrap();
+    status_when(&a, |status| status.members.iter().filter(|member| member.is_reachable()).count() == 2).await;
+}
