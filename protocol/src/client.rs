@@ -414,6 +414,8 @@ pub struct Status {
     pub serving: Result<(), String>,
     /// Whether it serves at least weak and sloppy requests, as after a start without a majority.
     pub serves_relaxed: bool,
+    /// Whether the node serves, has its data, and was reached by the live members, or why not. Peers that are down do not matter.
+    pub ready: Result<(), String>,
     /// The node's view of each member, itself included.
     pub members: Vec<MemberStatus>,
     /// Warnings: names of resources near their limit, or without one.

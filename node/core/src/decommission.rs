@@ -150,7 +150,7 @@ pub(crate) fn parting(rings: &Rings, gossip: &Gossip, own: Presence) -> Vec<Node
 }
 
 /// Returns whether a node was told to leave, and no active layout lists it any more.
-fn has_left_all_layouts(rings: &Rings, node: NodeId) -> bool {
+pub(crate) fn has_left_all_layouts(rings: &Rings, node: NodeId) -> bool {
     let role = rings.target().layout().intent().nodes.get(&node);
     !rings.lists(node) && role.is_some_and(|role| role.state == NodeState::Leaving)
 }

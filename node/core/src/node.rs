@@ -438,6 +438,7 @@ impl Node {
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);
         self.gossip(now, GossipInput::Tick, out);
+        self.check_links(None);
     }
 
     /// Creates a request to another node.

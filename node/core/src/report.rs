@@ -12,6 +12,7 @@ mod layouts;
 mod losses;
 mod members;
 mod metrics;
+mod readiness;
 mod removal;
 mod repair;
 mod status;

@@ -108,6 +108,10 @@ pub struct Settings {
     /// Number of event loops, each on a thread of its own. Give a new node as many `stores` [default: 1].
     #[arg(long, value_name = "COUNT")]
     pub processors: Option<u8>,
+    /// How long the node still serves after SIGTERM while `/readyz` fails, so that load balancers can leave it
+    /// [default: 0].
+    #[arg(long, value_name = "MS")]
+    pub shutdown_delay_ms: Option<u32>,
     /// Directory with files that the node serves under `/shoal/`. They override the browser client and the demo
     /// in the program.
     #[arg(long, value_name = "DIR")]
@@ -243,6 +247,7 @@ impl Settings {
             advertise_client: self.advertise_client.unwrap_or_default(),
             stores: self.stores,
             processors: self.processors.unwrap_or(1),
+            shutdown_delay_ms: self.shutdown_delay_ms.unwrap_or(0),
             web: WebConfig { dir: self.web_dir, origins: self.web_origins.unwrap_or_default(), certificate: https },
             access: AccessConfig { auth, trusted_proxies, token_audience: self.token_audience },
             limits: self.limits.resolve(ServerLimits::for_machine(memory::available_bytes(), disk_bytes)),
@@ -290,6 +295,8 @@ pub struct ServerConfig {
     pub stores: Option<u8>,
     /// Number of event loops.
     pub processors: u8,
+    /// How long a graceful stop keeps serving while the node is not ready.
+    pub shutdown_delay_ms: u32,
     pub web: WebConfig,
     pub access: AccessConfig,
     pub limits: ServerLimits,

@@ -19,6 +19,7 @@ mod files;
 mod forwarded;
 mod health;
 mod history;
+mod lame_duck;
 mod listener;
 mod memory;
 mod messages;
@@ -64,6 +65,7 @@ use crate::tls::web_certificate::WebCertificates;
 use commands::{CommandSender, RouteCommand};
 pub(crate) use files::Files;
 pub(crate) use health::PREFIX;
+use lame_duck::LameDuck;
 use listener::{CountedStream, CountingListener};
 use messages::Messages;
 use middleware::Middleware;
@@ -79,6 +81,7 @@ pub(crate) struct Web {
     pub(crate) certificates: Arc<WebCertificates>,
     pub(crate) time: NodeTime,
     pub(crate) cache: Arc<MetadataCache>,
+    pub(crate) lame_duck: Arc<LameDuck>,
 }
 
 impl Web {
@@ -89,6 +92,7 @@ impl Web {
             certificates,
             time: NodeTime::default(),
             cache: Arc::default(),
+            lame_duck: Arc::new(LameDuck::new(Duration::from_millis(config.shutdown_delay_ms.into()))),
         }
     }
 }

@@ -130,6 +130,7 @@ impl Cluster {
             advertise_client: Vec::new(),
             stores: Some(processors),
             processors,
+            shutdown_delay_ms: 0,
             web: WebConfig::default(),
             access: AccessConfig::open(),
             limits,

@@ -27,7 +27,7 @@ pub(crate) struct ConnectInfoArgs {
 /// Arguments of `shoal healthcheck`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct HealthcheckArgs {
-    /// Also succeed if the node serves only weak and sloppy requests, like `/readyz?exclude=peers`.
+    /// Also succeed if the node lacks a majority, and may serve only weak and sloppy requests.
     #[arg(long)]
     exclude_peers: bool,
     #[command(flatten)]
@@ -50,17 +50,13 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
 
     out.line(format_args!("node      {} {}, version {}", status.name, status.node, status.version))?;
     out.line(format_args!("cluster   {}", status.cluster))?;
-    let holders = || status.members.iter().filter(|member| member.in_layout);
-    let (count, reached) = (holders().count(), holders().filter(|member| member.is_reachable()).count());
-    match &status.serving {
-        Ok(()) if count > 0 && 2 * reached <= count => out.line(format_args!(
-            "serving   partly: reaches only {reached} of {count} nodes, so requests that need a majority can fail"
-        ))?,
-        Ok(()) => out.line("serving   yes")?,
-        Err(_) if status.serves_relaxed => {
-            out.line("serving   only weak and sloppy requests: start or reconnect a majority of the nodes")?;
-        }
-        Err(reason) => out.line(format_args!("serving   no: {reason}"))?,
+    match (reports::limitation(&status), &status.serving) {
+        (Some(limitation), _) => out.line(format_args!("serving   {limitation}"))?,
+        (None, Ok(())) => out.line("serving   yes")?,
+        (None, Err(reason)) => out.line(format_args!("serving   no: {reason}"))?,
+    }
+    if let (true, Err(reason)) = (status.serves_relaxed, &status.ready) {
+        out.line(format_args!("ready     no: {reason}"))?;
     }
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
     out.line(format_args!("purged    {}", reports::purged(&status)))?;
@@ -87,11 +83,18 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
 
 pub(crate) async fn healthcheck(args: HealthcheckArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let status = Contact::find(args.source, connect)?.open().await?.status().await?;
-    let verdict = if args.exclude_peers && status.serves_relaxed { Ok(()) } else { status.serving };
-    match verdict {
-        Ok(()) if out.is_json() => out.document(&json!({ "serving": true, "node": status.name })),
-        Ok(()) => out.line(format_args!("{} serves", status.name)),
-        Err(reason) => Err(Failure::new(NOT_SERVING, format!("{} does not serve: {reason}", status.name))),
+    let (name, limitation) = (&status.name, reports::limitation(&status));
+    let (is_healthy, text) = match (&limitation, &status.serving) {
+        (Some(limitation), _) => (args.exclude_peers, format!("{name} serves {limitation}")),
+        (None, Ok(())) => (true, format!("{name} serves")),
+        (None, Err(reason)) => (false, format!("{name} does not serve: {reason}")),
+    };
+    if !is_healthy {
+        Err(Failure::new(NOT_SERVING, text))
+    } else if out.is_json() {
+        out.document(&json!({ "serving": status.serving.is_ok(), "limitation": limitation, "node": name }))
+    } else {
+        out.line(text)
     }
 }
 

@@ -41,6 +41,8 @@ pub(super) struct Membership {
     pub(super) linked: BTreeMap<NodeId, u64>,
     /// Nodes that can be reached. This node is among them while any of its cells serves.
     pub(super) alive: BTreeSet<NodeId>,
+    /// Nodes that have sent this process a request, and so have a link to it. `None` once all live members have.
+    pub(super) reached_by: Option<BTreeSet<NodeId>>,
     /// Nodes that gossip suspects to be down.
     pub(super) suspects: BTreeSet<NodeId>,
     /// Nodes in another zone than this one.
@@ -58,6 +60,7 @@ impl ClusterState {
             gossip,
             linked: BTreeMap::new(),
             alive: BTreeSet::from([me]),
+            reached_by: Some(BTreeSet::new()),
             suspects: BTreeSet::new(),
             in_other_zones: BTreeSet::new(),
             clocks: Clocks::started(now),

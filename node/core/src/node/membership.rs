@@ -39,6 +39,27 @@ impl Node {
         self.gossip(now, GossipInput::Lost(node), out);
     }
 
+    /// Returns the live members with which this starting process does not have links in both directions yet.
+    pub(super) fn awaited_links(&self) -> Vec<NodeId> {
+        let peers = &self.cluster.peers;
+        let (Some(reached_by), Some(layout)) = (&peers.reached_by, self.cluster.metadata.target()) else {
+            return Vec::new();
+        };
+        let others = layout.members().iter().copied().filter(|node| *node != self.config.node);
+        let is_linked = |node: &NodeId| reached_by.contains(node) && peers.alive.contains(node);
+        others.filter(|node| peers.gossip.liveness(*node).is_live() && !is_linked(node)).collect()
+    }
+
+    /// Notes the sender of a request, if any, and ends the wait for links once none is missing. The wait never begins again,
+    /// because one member that cannot dial would then make all nodes unready.
+    pub(super) fn check_links(&mut self, sender: Option<NodeId>) {
+        let Some(reached_by) = &mut self.cluster.peers.reached_by else { return };
+        reached_by.extend(sender);
+        if self.directory_check.is_proven() && self.awaited_links().is_empty() {
+            self.cluster.peers.reached_by = None;
+        }
+    }
+
     /// Updates the trusted time, and tells the replicas what follows from it and from the cluster metadata.
     pub(super) fn follow_clocks(&mut self, now: Instant) {
         if let Some(layout) = self.cluster.metadata.target() {

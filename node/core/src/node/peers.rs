@@ -160,6 +160,8 @@ impl Node {
 
     /// Responds to a peer without asking a replica.
     fn on_node_request(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, request: NodeRequest) {
+        // The directory check sends such a request on each new link.
+        self.check_links(Some(peer.from));
         let (now, out) = (cx.now, &mut *cx.out);
         let response = match request {
             NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced, trusted_wall } => {

@@ -132,6 +132,7 @@ impl Node {
             health: NodeHealth {
                 is_proven: self.directory_check.is_proven(),
                 serves_relaxed: self.serves_relaxed(),
+                awaited_links: self.awaited_links(),
                 has_duplicate: self.directory_check.has_duplicate(),
                 waits_for_duplicate: self.directory_check.waits_for_duplicate(now),
                 is_draining: self.decommission.is_draining(),

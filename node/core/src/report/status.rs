@@ -36,6 +36,7 @@ impl<T: Copy> ReportView<'_, T> {
             layout: self.view.metadata.target().map(|layout| layout.id()),
             serving: self.serving().and_then(|()| self.check_confirmed()),
             serves_relaxed: self.health.serves_relaxed && self.serving().is_ok(),
+            ready: self.serving().and_then(|()| self.check_ready()),
             members,
             warnings: [self.shared_warnings(now, audience), self.warnings()].concat(),
             metrics: self.named_metrics(now, &progress),
@@ -57,10 +58,11 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.stall_warnings(now));
         warnings.extend(self.health.issuers.warnings(self.view.own.name, self.health.wall));
         warnings.extend(self.collection_warnings(audience));
+        warnings.extend(self.left_warning());
         warnings
     }
 
-    fn check_confirmed(&self) -> Result<(), String> {
+    pub(super) fn check_confirmed(&self) -> Result<(), String> {
         if self.health.is_proven {
             return Ok(());
         }

@@ -91,6 +91,8 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) is_proven: bool,
     /// Whether the directory check allows weak and sloppy requests.
     pub(crate) serves_relaxed: bool,
+    /// Live members that have not been linked with this process yet.
+    pub(crate) awaited_links: Vec<NodeId>,
     /// Whether another process runs under this node's id.
     pub(crate) has_duplicate: bool,
     /// Whether other nodes refuse this process until another one has ended.

@@ -32,6 +32,7 @@ impl fmt::Display for PrintedConfig<'_> {
             advertise_client: Some(config.advertise_client.clone()),
             stores: config.stores,
             processors: Some(config.processors),
+            shutdown_delay_ms: Some(config.shutdown_delay_ms),
             web_dir: config.web.dir.clone(),
             web_origins: Some(config.web.origins.clone()),
             auth: Some(config.access.auth),

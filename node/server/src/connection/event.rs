@@ -39,6 +39,8 @@ pub(crate) type HttpResult = (Result<ClientResponse, RequestError>, Option<Reser
 pub(crate) enum Event {
     /// An input that is passed on to the node.
     Input(Input),
+    /// The first phase of a graceful stop is over (`http::lame_duck`).
+    Drain,
     /// The quota of connections has refused a client after its hello.
     ClientThrottled(Arc<Principal>, RequestError),
     /// A client has sent its hello, with these credentials. If the response is `Ok`, requests follow.

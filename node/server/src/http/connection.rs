@@ -9,7 +9,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use axum::http::header::CONNECTION;
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use futures_util::FutureExt as _;
 use hyper::Request;
@@ -38,8 +38,8 @@ pub(super) async fn serve<F: Future<Output = Response>>(
 
 /// Adds the header that says how long the connection stays open after this response.
 fn announce(mut response: Response, age: Duration) -> Response {
-    // In a response that changes the protocol, `Connection` names the new protocol.
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    // In a response that changes the protocol, `Connection` names the new protocol. A stopping node has set it, too.
+    if !response.headers().contains_key(CONNECTION) {
         let (name, value) = if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }

@@ -17,16 +17,16 @@ use super::metrics::NodeCollector;
 use super::problem::Problem;
 use super::routes::{HttpConnection, Site};
 
-/// Returns 200 while the node accepts requests of clients and is not cut off, otherwise 503 and the reason. `?exclude=peers` leaves
-/// out the second condition, because such a node still serves requests that need one replica, also after a restart.
+/// Returns 200 while the node is ready (docs/design/membership.md#readiness) and is not cut off, otherwise 503 and the reason.
+/// `?exclude=peers` leaves out the second condition, because such a node still serves requests that need one replica.
 pub(super) async fn ready(
     State(site): State<Arc<Site>>,
     Extension(link): Extension<HttpConnection>,
     uri: Uri,
 ) -> Response {
     let verdict = match site.status(link.permit.unauthenticated()).await {
-        Some(status) if uri.query() == Some("exclude=peers") && status.serves_relaxed => Ok(()),
-        Some(status) => status.serving.and_then(|()| check_peers(&status.members)),
+        Some(status) if uri.query() == Some("exclude=peers") => status.ready,
+        Some(status) => status.ready.and(status.serving).and_then(|()| check_peers(&status.members)),
         None => Err("the node is stopping".into()),
     };
     match verdict {

@@ -10,7 +10,7 @@ use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::DefaultBodyLimit;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, CACHE_CONTROL, ORIGIN, VARY,
+    ACCESS_CONTROL_EXPOSE_HEADERS, CACHE_CONTROL, CONNECTION, ORIGIN, VARY,
 };
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
@@ -49,6 +49,8 @@ impl Middleware {
         let (method, origin) = (request.method.clone(), request.headers.get(ORIGIN).cloned());
         // Before a page can write, the browser asks for permission with an `OPTIONS` request.
         let is_preflight = method == Method::OPTIONS && origin.is_some();
+        let lame_duck = &self.site.web.lame_duck;
+        let _write = if method.is_safe() { None } else { lame_duck.track_write() };
 
         let checked = check_origin(&self.site, &request);
         // A page asks for this path first, and may read why it is refused.
@@ -65,6 +67,10 @@ impl Middleware {
         };
         if is_readable {
             allow_origin(response.headers_mut(), origin, is_preflight);
+        }
+        if lame_duck.has_begun() {
+            // A response that changes the protocol has this header already.
+            response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
         }
 
         // The path is not logged, because it contains keys.

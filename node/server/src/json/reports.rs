@@ -23,7 +23,7 @@ pub use gone::{Gone, Range};
 pub use index::IndexDocument;
 pub use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};
 pub use layouts::{layouts, role_word};
-pub use members::{members, state_word, status, views};
+pub use members::{limitation, members, state_word, status, views};
 pub use repair::{Names, rate, repair, total_progress};
 pub use value::{element_json, plain};
 pub use versioning::Versioning;

@@ -233,6 +233,7 @@ impl EventLoop<'_> {
         let now = self.node.now();
         match event {
             Event::Input(input) => self.input(now, input, None),
+            Event::Drain => self.begin_drain(),
             Event::Trace { link, request, parent } => self.tracer.on_peer_request((link, request), parent, now.instant),
             Event::ClientHello { connection, hello, credentials, outbox, verdict } => {
                 let welcomed = self.welcome(now, &hello, &credentials);
@@ -324,6 +325,9 @@ impl EventLoop<'_> {
     /// Returns the node's status. While the node stops, the status says that it does not serve.
     fn status(&mut self) -> Status {
         let mut status = self.node.status();
+        if self.common.web.lame_duck.has_begun() {
+            status.ready = Err(STOPPING.to_owned());
+        }
         if self.stage != StopStage::Serving {
             (status.serving, status.serves_relaxed) = (Err(STOPPING.to_owned()), false);
         }

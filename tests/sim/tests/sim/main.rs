@@ -25,6 +25,7 @@ mod patches;
 mod queries;
 mod quotas;
 mod ranges;
+mod readiness;
 mod replay;
 mod storage;
 mod stories;

@@ -30,7 +30,7 @@ export function nodesOf({ status, views, layouts, repair }) {
 
 // Returns what a person should know, the worst first. There is always one finding at least.
 export function findings(cluster) {
-  const found = [ofOwnNode, ofAbsence, ofLinks, ofRepair, ofMovement].flatMap((judge) => judge(cluster)).filter(Boolean);
+  const found = [ofOwnNode, ofAbsence, ofMajority, ofLinks, ofRepair, ofMovement].flatMap((judge) => judge(cluster)).filter(Boolean);
   if (found.length > 0) return found.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
   if (cluster.isLimited) return [{ level: '', title: `${cluster.status.name} sees no fault.`, advice: 'To see more of the cluster, the token needs the grant read:*.' }];
   const responding = cluster.nodes.length === 1 ? 'The only node responds' : `All ${cluster.nodes.length} nodes respond and reach each other`;
@@ -52,7 +52,7 @@ function ofOwnNode({ status, failures, isLimited }) {
     runbook: text.match(CITATION)?.[1] ?? RUNBOOKS.find(([phrase]) => phrase.test(text))?.[1],
   });
   return [
-    !status.serving && { level: 'bad', title, advice: sentence(status.not_serving_because) },
+    !status.serving && !status.limitation && { level: 'bad', title, advice: sentence(status.not_serving_because) },
     ...status.warnings.map(warning),
     status.serving && !isLimited && failures.length > 0 && { level: 'warn', title: 'A part of the state is unknown.', advice: sentence(failures[0].message) },
   ];
@@ -68,6 +68,10 @@ function ofAbsence({ nodes }) {
       ? 'Keys with three replicas can still be read and written. Start the node again, and it gets what it missed.'
       : 'Requests fail for keys that have too few replicas on the other nodes. Start each absent node again, or check the network.';
   return [{ level: isDown ? 'bad' : 'warn', title, advice, runbook: 'lost-node' }];
+}
+
+function ofMajority({ status: { name, limitation } }) {
+  return [limitation && { level: 'bad', title: `${name} lacks a majority.`, advice: `It serves ${limitation}.`, runbook: 'split-network' }];
 }
 
 function ofLinks({ nodes }) {

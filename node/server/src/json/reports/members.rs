@@ -12,10 +12,25 @@ pub fn status(status: &Status) -> Json {
         "version": status.version, "incarnation": status.incarnation.to_string(),
         "layout": status.layout.map(|layout| layout.to_string()),
         "serving": status.serving.is_ok(), "not_serving_because": status.serving.as_ref().err(),
+        "limitation": limitation(status), "not_ready_because": status.ready.as_ref().err(),
         "members": members(&status.members),
         "warnings": status.warnings, "tombstone_gc": super::gc::document(status),
         "metrics": metrics.collect::<serde_json::Map<_, _>>(),
     })
+}
+
+/// Completes the sentence "The node serves ..." if it lacks a majority; `None` if it serves all requests or none.
+pub fn limitation(status: &Status) -> Option<String> {
+    let holders = || status.members.iter().filter(|member| member.in_layout);
+    let (count, reached) = (holders().count(), holders().filter(|member| member.is_reachable()).count());
+    match &status.serving {
+        Ok(()) => (count > 0 && 2 * reached <= count).then(|| {
+            format!("partly: reaches only {reached} of {count} nodes, so requests that need a majority can fail")
+        }),
+        Err(_) => status
+            .serves_relaxed
+            .then(|| "only weak and sloppy requests: start or reconnect a majority of the nodes".to_owned()),
+    }
 }
 
 /// Describes the members as one node sees them.

@@ -45,7 +45,7 @@ pub(super) async fn next_control(controls: Option<&mut mpsc::Receiver<Control>>)
 impl EventLoop<'_> {
     pub(super) fn handle_control(&mut self, control: Control) {
         match control {
-            Control::Stop if self.stage == StopStage::Serving => self.begin_stop(),
+            Control::Stop if !self.common.web.lame_duck.has_begun() => self.begin_stop(),
             // A stopping node accepts no new connections, so the certificate does not matter.
             Control::Renew(sides) if self.stage == StopStage::Serving => self.order(LoopOrder::Renew(sides)),
             Control::Stop | Control::Renew(_) => {}

@@ -2,16 +2,19 @@
 //!
 //! Invariant: each stage has a deadline, so a stop always ends, unless a disk or a name lookup hangs.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quinn::Endpoint;
 use shoal_core::node::Input;
+use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 
 use super::{EventLoop, LoopEnd, stopping};
 use crate::connection::closing::CLOSED;
+use crate::connection::event::Event;
 use crate::runtime::mail::LoopOrder;
 
 /// The progress of a graceful stop.
@@ -28,6 +31,17 @@ pub(crate) enum StopStage {
 
 impl EventLoop<'_> {
     pub(super) fn begin_stop(&mut self) {
+        if !self.common.web.lame_duck.begin() {
+            return self.begin_drain();
+        }
+        let (lame_duck, sender) = (Arc::clone(&self.common.web.lame_duck), self.sender.clone());
+        spawn_local(async move {
+            lame_duck.wait().await;
+            sender.send(Event::Drain).await.is_ok()
+        });
+    }
+
+    pub(super) fn begin_drain(&mut self) {
         self.order(LoopOrder::Stage(StopStage::Draining(Instant::now() + DRAIN_WITHIN)));
         self.node.handle(Input::Drain);
     }

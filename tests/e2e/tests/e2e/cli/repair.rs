@@ -147,7 +147,7 @@ fn a_node_that_restarts_alone_is_ready_for_weak_writes_and_the_others_get_them()
     while http(&servers, "GET /readyz?exclude=peers", None, "").0 != 200 {}
     assert_eq!(http(&servers, "GET /readyz", None, "").0, 503);
     servers.run(0, &["healthcheck"]).fails("not_serving", 4);
-    servers.run(0, &["healthcheck", "--exclude-peers"]).ok();
+    assert!(servers.run(0, &["healthcheck", "--exclude-peers"]).ok().contains("serves only weak"));
     assert!(servers.run(0, &["status"]).ok().contains("serving   only weak"));
     assert_eq!(http(&servers, "POST /v1/data/app/a/hits?w=1", None, r#"{"counter_add": 5}"#).0, 200);
     servers.run(0, &["put", KEY, "2", "--w", "1"]).ok();

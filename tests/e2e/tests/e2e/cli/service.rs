@@ -25,6 +25,10 @@ impl Supervised {
     }
 
     fn start_with_log(log: Stdio) -> Self {
+        Self::start_with(log, &[])
+    }
+
+    fn start_with(log: Stdio, flags: &[&str]) -> Self {
         let place = Place::new();
         let ports = Ports::reserve();
         let address = format!("127.0.0.1:{}", ports.base);
@@ -33,6 +37,7 @@ impl Supervised {
         let mut command = place.command(&["server", "--until-stdin-closes", "--found-alone", "--expect", "1"]);
         command
             .args(["--log-format", "json", "--name", "n1", "--data-dir", "n1", "--listen", &address])
+            .args(flags)
             .env("NOTIFY_SOCKET", &path);
         let node = command.stdin(Stdio::piped()).stderr(log).spawn().unwrap();
         let service = Self { address, supervisor, node, _place: place };
@@ -129,4 +134,19 @@ fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("the node is stopping\n"), "{response}");
     signal("-TERM", service.node.id());
     assert_eq!(service.node.wait().unwrap().code(), Some(1));
+}
+
+#[test]
+fn during_its_shutdown_delay_a_node_is_not_ready_but_serves_and_closes_connections() {
+    let mut service = Supervised::start_with(Stdio::null(), &["--shutdown-delay-ms", "3600000"]);
+    signal("-TERM", service.node.id());
+    while service.is_told("GET /readyz?exclude=peers", "", "").starts_with("HTTP/1.1 200") {}
+    service.create_keyspace();
+
+    let (mut kept, mut response) = (TcpStream::connect(&service.address).unwrap(), String::new());
+    kept.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    kept.read_to_string(&mut response).unwrap();
+    service.node.kill().unwrap();
+    service.node.wait().unwrap();
+    assert!(response.contains("\r\nconnection: close\r\n"), "{response}");
 }

@@ -60,6 +60,7 @@ pub(super) fn config(data_dir: &Path, name: &str) -> ServerConfig {
         stores: None,
         // The tests that start the program have one event loop, which is the default.
         processors: 2,
+        shutdown_delay_ms: 0,
         web: WebConfig::default(),
         access: AccessConfig::open(),
         limits: ServerLimits::default(),
