@@ -167,6 +167,12 @@ impl Gossip {
         self.roster.find(node)?.round_trip
     }
 
+    /// Returns whether a member has responded late to many of the recent probes.
+    #[must_use]
+    pub fn is_slow(&self, node: NodeId) -> bool {
+        self.roster.find(node).is_some_and(|record| record.lateness.is_slow)
+    }
+
     /// Returns the members whose probes show that they are not near.
     #[must_use]
     pub const fn far(&self) -> &BTreeMap<NodeId, Distance> {

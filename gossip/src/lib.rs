@@ -12,6 +12,7 @@ mod config;
 mod gossip;
 mod health;
 mod input;
+mod lateness;
 mod member;
 mod message;
 mod output;

@@ -11,6 +11,7 @@ use shoal_protocol::distance::Distance;
 use shoal_protocol::id::NodeId;
 
 use crate::claim::{Claim, Version};
+use crate::lateness::Lateness;
 use crate::member::{Liveness, Member};
 use crate::message::{Description, DescriptionBytes};
 use crate::random;
@@ -33,7 +34,8 @@ pub(crate) struct Record {
     /// Smoothed time to respond to a probe; `None` before the first response.
     pub(crate) round_trip: Option<Duration>,
     /// The shortest of the recent round trips. It rises slowly, so that a busy member does not seem far.
-    shortest_trip: Option<Duration>,
+    pub(crate) shortest_trip: Option<Duration>,
+    pub(crate) lateness: Lateness,
 }
 
 impl Record {
@@ -125,6 +127,7 @@ impl Roster {
             packet_bytes: PACKET_BYTES_DEFAULT,
             round_trip: None,
             shortest_trip: None,
+            lateness: Lateness::default(),
         };
         self.records.insert(claim.node, record);
         true

@@ -46,6 +46,9 @@ impl Gossip {
         let indirect_at = now + self.health.scale(self.config.probe_timeout);
         let end = now + self.health.scale(self.config.probe_period);
         let sequence = self.probes.begin(target, now, indirect_at, end);
+        if let Some(record) = self.roster.find_mut(target) {
+            record.lateness.pinged(now, sequence);
+        }
         self.send(target, &Body::Ping { sequence }, out);
     }
 
@@ -74,6 +77,9 @@ impl Gossip {
 
     /// Handles an ack: ends the probe, or passes the ack on to the node that asked for it.
     pub(super) fn acked(&mut self, now: Instant, from: NodeId, sequence: u32, out: &mut Vec<Output>) {
+        if let Some(record) = self.roster.find_mut(from) {
+            record.lateness.acked(now, sequence, record.shortest_trip);
+        }
         match self.probes.ack(from, sequence) {
             Acked::Own(begun) => {
                 self.health.improve();

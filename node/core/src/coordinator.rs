@@ -189,6 +189,11 @@ impl<T: Copy> Coordinator<T> {
         HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
     }
 
+    /// Returns the keys and collections that get so many of the requests at present that the status warns.
+    pub(crate) fn hot_spots(all: &[&Self], now: Instant) -> Vec<HotCollection> {
+        HotCollections::sum(all.iter().map(|one| &one.hot)).hot_spots(now)
+    }
+
     /// Starts a request of a client. For a batch, see `start_batch`.
     pub fn start(&mut self, cluster: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
         let reply = ReplySlot::outside(from, &call.account);

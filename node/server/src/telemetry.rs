@@ -3,3 +3,4 @@
 pub(crate) mod audit;
 pub(crate) mod request_times;
 pub(crate) mod tracer;
+pub(crate) mod warnings;

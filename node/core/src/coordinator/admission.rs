@@ -127,7 +127,8 @@ impl<T: Copy> Coordinator<T> {
             // The requests of these tasks are counted instead.
             if !matches!(request, DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_)) {
                 let subject = request.subject();
-                self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
+                let [collection, key] = [subject.collection, subject.key].map(Option::unwrap_or_default);
+                self.hot.note(cluster.now.instant, subject.keyspace, collection, key);
             }
             Execution::of(cluster, &client, request, refusal_of_parts)
         });

@@ -1,4 +1,5 @@
 //! Finds the collections that clients ask for most, with a fixed amount of memory.
+//! Under the layout `key`, each key is placed by itself, and counts as a collection here.
 //!
 //! Shape: there are `COUNTERS_COUNT` counters. A collection without a counter takes over the smallest one and
 //! its count, which is noted as a possible error. All counts are halved from time to time, so that
@@ -11,12 +12,16 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::time::Instant;
 
 /// A collection and its share of the requests that this node coordinates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotCollection {
     pub keyspace: KeyspaceId,
+    /// Empty under the layout `key`.
     pub collection: Bytes,
+    /// The key, under that layout only.
+    pub key: Option<Bytes>,
     /// Its part of all requests for data, from 0 to 1. The true part can be higher.
     pub share: f64,
 }
@@ -25,29 +30,72 @@ pub struct HotCollection {
 pub(super) struct HotCollections {
     counters: Vec<Counter>,
     requests_count: u64,
+    recent: WindowCounts,
 }
 
 #[derive(Clone, Debug)]
 struct Counter {
     keyspace: KeyspaceId,
-    collection: Bytes,
+    name: Vec<u8>,
+    is_key: bool,
     count: u64,
     /// How much of `count` may come from collections that had this counter before.
     error: u64,
+    recent: WindowCounts,
+}
+
+/// The requests in the window with this index, and in the one before it.
+#[derive(Clone, Copy, Debug, Default)]
+struct WindowCounts {
+    index: u64,
+    current: u64,
+    previous: u64,
+}
+
+impl WindowCounts {
+    fn one(now: Instant) -> Self {
+        Self { index: now.since(Instant(0)).as_secs() / WINDOW_S, current: 1, previous: 0 }
+    }
+
+    /// Returns the counts as they are in a later window.
+    fn at(self, index: u64) -> Self {
+        match index.saturating_sub(self.index) {
+            0 => self,
+            1 => Self { index, current: 0, previous: self.current },
+            _ => Self { index, current: 0, previous: 0 },
+        }
+    }
+
+    fn include(&mut self, other: Self) {
+        let (own, other) = (self.at(other.index), other.at(self.index));
+        *self = Self { current: own.current + other.current, previous: own.previous + other.previous, ..own };
+    }
+}
+
+impl Counter {
+    fn report(&self, count: u64, all_count: u64) -> HotCollection {
+        let name = Bytes::copy_from_slice(&self.name);
+        let (collection, key) = if self.is_key { (Bytes::new(), Some(name)) } else { (name, None) };
+        HotCollection { keyspace: self.keyspace, collection, key, share: count as f64 / all_count.max(1) as f64 }
+    }
 }
 
 impl HotCollections {
-    /// Counts a request. `collection` is empty if the keyspace has no collections.
-    pub(super) fn note(&mut self, keyspace: KeyspaceId, collection: &[u8]) {
+    /// Counts a request. `collection` and `key` are empty if it names none.
+    pub(super) fn note(&mut self, now: Instant, keyspace: KeyspaceId, collection: &[u8], key: &[u8]) {
+        let (recent, is_key) = (WindowCounts::one(now), collection.is_empty());
+        let requested = if is_key { key } else { collection };
         self.requests_count += 1;
-        let is_its = |counter: &&mut Counter| counter.keyspace == keyspace && counter.collection == collection;
+        self.recent.include(recent);
+        let is_its = |counter: &&mut Counter| counter.keyspace == keyspace && counter.name == requested;
         if let Some(counter) = self.counters.iter_mut().find(is_its) {
             counter.count += 1;
-        } else if !collection.is_empty() {
-            // Copied, because the slice can belong to a large frame.
-            let collection = Bytes::copy_from_slice(collection);
-            let error = if self.counters.len() < COUNTERS_COUNT { 0 } else { self.take_smallest() };
-            self.counters.push(Counter { keyspace, collection, count: error + 1, error });
+            counter.recent.include(recent);
+        } else if !requested.is_empty() {
+            // Most requests for keys get here, so the memory of the name is used again.
+            let (error, mut name) = self.make_room().map(|old| (old.count, old.name)).unwrap_or_default();
+            requested.clone_into(&mut name);
+            self.counters.push(Counter { keyspace, name, is_key, count: error + 1, error, recent });
         }
         if self.requests_count >= REQUESTS_COUNT_MAX {
             self.requests_count /= 2;
@@ -62,11 +110,14 @@ impl HotCollections {
         let mut sum = Self::default();
         for one in all {
             sum.requests_count += one.requests_count;
+            sum.recent.include(one.recent);
             for added in &one.counters {
-                let is_its =
-                    |known: &&mut Counter| (known.keyspace, &known.collection) == (added.keyspace, &added.collection);
+                let is_its = |known: &&mut Counter| (known.keyspace, &known.name) == (added.keyspace, &added.name);
                 match sum.counters.iter_mut().find(is_its) {
-                    Some(known) => (known.count, known.error) = (known.count + added.count, known.error + added.error),
+                    Some(known) => {
+                        (known.count, known.error) = (known.count + added.count, known.error + added.error);
+                        known.recent.include(added.recent);
+                    }
                     None => sum.counters.push(added.clone()),
                 }
             }
@@ -76,25 +127,32 @@ impl HotCollections {
 
     /// Returns the collections with the largest shares, the hottest first.
     pub(super) fn hottest(&self) -> Vec<HotCollection> {
-        let all = self.requests_count.max(1) as f64;
         let mut sure: Vec<_> = self.counters.iter().map(|one| (one.count.saturating_sub(one.error), one)).collect();
         sure.sort_by_key(|(count, _)| Reverse(*count));
         let shown = sure.into_iter().filter(|(count, _)| *count > 0).take(SHOWN_COUNT);
-        let share = |(count, one): (u64, &Counter)| HotCollection {
-            keyspace: one.keyspace,
-            collection: one.collection.clone(),
-            share: count as f64 / all,
-        };
-        shown.map(share).collect()
+        shown.map(|(count, one)| one.report(count, self.requests_count)).collect()
     }
 
-    /// Removes the smallest counter and returns its count.
-    fn take_smallest(&mut self) -> u64 {
-        let smallest = (0..self.counters.len()).min_by_key(|at| self.counters[*at].count);
-        smallest.map_or(0, |at| self.counters.swap_remove(at).count)
+    /// Returns the collections that had many requests in the last complete window, and more than a third of all.
+    pub(super) fn hot_spots(&self, now: Instant) -> Vec<HotCollection> {
+        let last = |counts: WindowCounts| counts.at(WindowCounts::one(now).index).previous;
+        let all_count = last(self.recent);
+        let counts = self.counters.iter().map(|one| (last(one.recent), one));
+        let hot = counts.filter(|(count, _)| *count >= HOT_PER_S_MIN * WINDOW_S && 3 * count > all_count);
+        hot.map(|(count, one)| one.report(count, all_count)).collect()
+    }
+
+    /// Removes and returns the smallest counter, if all are in use.
+    fn make_room(&mut self) -> Option<Counter> {
+        let smallest = (0..self.counters.len()).min_by_key(|at| self.counters[*at].count)?;
+        (self.counters.len() >= COUNTERS_COUNT).then(|| self.counters.swap_remove(smallest))
     }
 }
 
+/// The time over which the rate of a hot spot is measured. Guess: longer than a burst.
+const WINDOW_S: u64 = 10;
+/// The lowest rate of a hot spot at one coordinator. Guess: harmless unless many nodes coordinate as much.
+const HOT_PER_S_MIN: u64 = 100;
 /// Each request searches all counters, which takes at most a microsecond. A collection with more than 3 % of
 /// the requests is always found.
 const COUNTERS_COUNT: usize = 32;
@@ -113,24 +171,39 @@ mod tests {
         let name = |hot: &HotCollections| hot.hottest().first().map(|one| one.collection.clone());
         for i in 0..100_000u32 {
             let other = i.to_be_bytes();
-            hot.note(KeyspaceId(1), if i.is_multiple_of(4) { b"everybody" } else { &other });
+            hot.note(Instant(0), KeyspaceId(1), if i.is_multiple_of(4) { b"everybody" } else { &other }, b"");
         }
         assert_eq!(name(&hot).as_deref(), Some(&b"everybody"[..]));
         let share = hot.hottest()[0].share;
         assert!(share > 0.2 && share <= 0.25, "{share}");
         for _ in 0..1_000_000 {
-            hot.note(KeyspaceId(2), b"somebody");
+            hot.note(Instant(0), KeyspaceId(2), b"somebody", b"");
         }
         assert_eq!(name(&hot).as_deref(), Some(&b"somebody"[..]));
         assert!(hot.hottest().iter().all(|one| one.keyspace == KeyspaceId(2)), "{:?}", hot.hottest());
     }
 
     #[test]
+    fn a_key_is_a_hot_spot_only_while_it_has_many_requests_and_a_large_share() {
+        let at = |window| Instant(0) + std::time::Duration::from_secs(window * WINDOW_S);
+        let spots = |requests_count: u32, every, window| {
+            let mut hot = HotCollections::default();
+            for i in 0..requests_count {
+                let other = i.to_be_bytes();
+                hot.note(at(5), KeyspaceId(1), b"", if i.is_multiple_of(every) { b"star" } else { &other });
+            }
+            HotCollections::sum([&hot, &hot].into_iter()).hot_spots(at(window))
+        };
+        assert_eq!(spots(1_000, 2, 6)[0].key.as_deref(), Some(&b"star"[..]));
+        assert!([spots(1_000, 2, 7), spots(900, 2, 6), spots(9_000, 4, 6)].iter().all(Vec::is_empty));
+    }
+
+    #[test]
     fn requests_without_a_collection_only_make_the_others_shares_smaller() {
         let mut hot = HotCollections::default();
-        hot.note(KeyspaceId(1), b"");
+        hot.note(Instant(0), KeyspaceId(1), b"", b"");
         assert!(hot.hottest().is_empty());
-        hot.note(KeyspaceId(1), b"a");
+        hot.note(Instant(0), KeyspaceId(1), b"a", b"");
         assert_eq!(hot.hottest()[0].share, 0.5);
     }
 }

@@ -277,7 +277,6 @@ impl Node {
                 self.notify_gc(cx, gc::Input::Equal { partition, with });
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with });
             }
-            RepairEffect::LogStalls => self.log_stalls(cx.now.instant),
             RepairEffect::HandedOver { partition, with } => {
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with })
             }

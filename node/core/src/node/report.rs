@@ -56,16 +56,6 @@ impl Node {
         PeerResponse::Report(Box::new(self.report_view(now).repair_report(now)))
     }
 
-    pub(super) fn log_stalls(&self, now: Instant) {
-        let warnings: Vec<String> = self.report_view(now).stall_warnings(now).collect();
-        if warnings.is_empty() {
-            tracing::info!("repair is no longer stalled");
-        }
-        for warning in warnings.iter() {
-            tracing::warn!("{warning}");
-        }
-    }
-
     /// Asks all nodes about a topic, on behalf of a client.
     pub(super) fn gather(&mut self, now: Now, request: GatherRequest<ClientTag>, out: &mut Vec<Effect>) {
         self.run_operator(now, report::Input::Gather(request), out);

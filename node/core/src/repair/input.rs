@@ -132,8 +132,6 @@ pub enum RepairEffect {
     Equal { partition: Partition, with: NodeId },
     /// The peer has synced all rows of a partition that this node has given away.
     HandedOver { partition: Partition, with: NodeId },
-    /// Write the stalled repairs to the log, or that none is left.
-    LogStalls,
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
     /// growing delays.
     NotPulled { partition: Partition, from: NodeId },

@@ -26,14 +26,12 @@ pub(super) struct Monitor {
     pub(super) check_at: Option<Instant>,
     /// Pairs that were not equal at their last verdict, although the peer had nothing more to give.
     exhausted: BTreeSet<ReplicaPair>,
-    /// Whether the last line in the log told of a stall, and its time.
-    logged: (bool, Instant),
 }
 
 impl Monitor {
     pub(super) fn new(me: NodeId) -> Self {
-        let (stalls, exhausted, logged) = Default::default();
-        Self { meter: ProgressMeter::new(me, Instant(0)), stalls, check_at: None, exhausted, logged }
+        let (stalls, exhausted) = Default::default();
+        Self { meter: ProgressMeter::new(me, Instant(0)), stalls, check_at: None, exhausted }
     }
 
     pub(super) fn on_sizes(&mut self, from: NodeId, response: PeerResponse) {
@@ -107,7 +105,7 @@ impl Repair {
             return;
         }
 
-        self.check_stalls(out);
+        self.check_stalls();
         let sources = self.open_sources();
         if sources.is_empty() {
             self.monitor.meter = ProgressMeter::new(self.me, now);
@@ -136,8 +134,8 @@ impl Repair {
         }
     }
 
-    fn check_stalls(&mut self, out: &mut Vec<RepairEffect>) {
-        let (now, Monitor { stalls, exhausted, logged, .. }) = (self.now, &mut self.monitor);
+    fn check_stalls(&mut self) {
+        let (now, Monitor { stalls, exhausted, .. }) = (self.now, &mut self.monitor);
         // Requests for roots can wait for an hour, and ingestions for ever.
         for RepairCall { to, began, purpose, .. } in self.calls.iter().filter(|call| now.since(call.began) > CALL_MAX) {
             let (CallPurpose::Exchange { with, tag, .. } | CallPurpose::Ingest { with, tag }) = purpose else {
@@ -157,12 +155,6 @@ impl Repair {
         };
         stalls.retain(is_shared);
         exhausted.retain(|pair| is_shared(*pair));
-
-        let is_stalled = stalls.report(now, |_| String::new()).iter().any(|failing| failing.is_stalled);
-        if is_stalled != logged.0 || is_stalled && now.since(logged.1) >= LOG_PERIOD {
-            *logged = (is_stalled, now);
-            out.push(RepairEffect::LogStalls);
-        }
     }
 
     fn open_sources(&self) -> Vec<OpenSource> {
@@ -215,5 +207,3 @@ const fn kind_of(tag: Tag) -> FailedStepKind {
 
 /// Guess: as often as an operator looks.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
-/// The log repeats the warning of a stall after this time.
-const LOG_PERIOD: Duration = Duration::from_mins(10);

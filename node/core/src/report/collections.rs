@@ -1,13 +1,15 @@
-//! The largest collections on this node, and the warning of one that outgrows it.
+//! The largest collections on this node, and the warnings of one that outgrows it or is hot.
 //!
 //! Units: uncompressed bytes. Source: docs/modelling.md#the-largest-collection.
 
 use std::cmp::Reverse;
 
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::time::Instant;
 use shoal_storage::SizedCollection;
 
 use super::{Audience, ReportView};
+use crate::coordinator::Coordinator;
 
 impl<T: Copy> ReportView<'_, T> {
     /// Returns the largest collections in descending order, with the names of their keyspaces.
@@ -28,14 +30,7 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns one warning for each large collection. Replicas with equal settings give the same text.
     pub(super) fn collection_warnings(&self, audience: Audience) -> impl Iterator<Item = String> {
         self.large_collections().map(move |(keyspace, one)| {
-            let subject = match audience {
-                Audience::Anyone => "a collection (the grant `read:*` shows its name)".to_owned(),
-                Audience::Readers => {
-                    // A client has chosen the name, and must not be able to fake other lines or commands with it.
-                    let name = String::from_utf8_lossy(&one.collection).escape_debug().to_string();
-                    format!("collection `{keyspace}/{}`", name.replace('`', "\\u{60}"))
-                }
-            };
+            let subject = subject("collection", keyspace, &one.collection, audience);
             format!(
                 "{subject} is larger than {}, and each of its replicas must fit on one node: adding nodes does not help; \
                  spread its keys over several collections, or use the layout `key` \
@@ -43,6 +38,35 @@ impl<T: Copy> ReportView<'_, T> {
                 rounded_down(self.view.own.collection_warning_bytes)
             )
         })
+    }
+
+    /// Returns one warning for each hot key or collection. All coordinators give the same text.
+    pub(super) fn hot_warnings(&self, now: Instant, audience: Audience) -> impl Iterator<Item = String> {
+        Coordinator::hot_spots(&self.coordinators, now).into_iter().filter_map(move |hot| {
+            let info = self.view.metadata.keyspace_by_id(hot.keyspace)?;
+            let subject = match &hot.key {
+                Some(key) => subject("key", &info.name, key, audience),
+                // All nodes share the work for the collection.
+                None if self.view.metadata.target()?.members().len() <= usize::from(info.spec.class.n) => return None,
+                None => subject("collection", &info.name, &hot.collection, audience),
+            };
+            Some(format!(
+                "{subject} is hot: it gets over a third of a node's requests, and only its replicas can serve them; \
+                 cache it or split it (docs/runbooks/growing.md#a-key-or-collection-is-hot)"
+            ))
+        })
+    }
+}
+
+/// Names a key or collection, if the audience may know its name.
+fn subject(noun: &str, keyspace: &KeyspaceName, name: &[u8], audience: Audience) -> String {
+    match audience {
+        Audience::Anyone => format!("a {noun} (the grant `read:*` shows its name)"),
+        Audience::Readers => {
+            // A client has chosen the name, and must not be able to fake other lines or commands with it.
+            let name = String::from_utf8_lossy(name).escape_debug().to_string();
+            format!("{noun} `{keyspace}/{}`", name.replace('`', "\\u{60}"))
+        }
     }
 }
 

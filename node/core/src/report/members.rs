@@ -70,6 +70,23 @@ impl OperatorView<'_> {
         std::iter::once(me).chain(others).chain(unheard).collect()
     }
 
+    /// Returns a warning for each slow member. If most of several seem slow, the likely cause is this node.
+    pub(super) fn slow_warnings(&self) -> Vec<String> {
+        let others = || self.alive.iter().copied().filter(|node| *node != self.own.node);
+        let mut slow: Vec<NodeId> = others().filter(|node| self.gossip.is_slow(*node)).collect();
+        if slow.len() > 1 && 2 * slow.len() > others().count() {
+            slow = vec![self.own.node];
+        }
+        let warning = |node| {
+            format!(
+                "{} is slow: gossip probes are often answered late; check its CPU, memory and network \
+                 (docs/runbooks/growing.md#a-node-is-slow)",
+                self.name_of(node)
+            )
+        };
+        slow.into_iter().map(warning).collect()
+    }
+
     /// Returns the members of the newest layout of which this process has heard no gossip.
     fn unheard_members(&self) -> impl Iterator<Item = NodeId> {
         let members = self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied();

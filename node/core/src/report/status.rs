@@ -58,6 +58,7 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.stall_warnings(now));
         warnings.extend(self.health.issuers.warnings(self.view.own.name, self.health.wall));
         warnings.extend(self.collection_warnings(audience));
+        warnings.extend(self.hot_warnings(now, audience));
         warnings.extend(self.left_warning());
         warnings
     }
@@ -152,6 +153,7 @@ impl<T: Copy> ReportView<'_, T> {
                 "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
             );
         }
+        warnings.extend(self.view.slow_warnings());
         warnings.extend(self.ignored_zone());
         warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
         warnings

@@ -22,6 +22,7 @@ use super::problem::Problem;
 use super::routes::Site;
 use crate::limits::connection_limit::ClientKey;
 use crate::os::disk;
+use crate::telemetry::warnings::WarningLog;
 
 /// The samples, oldest first.
 #[derive(Default)]
@@ -58,12 +59,14 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     Ok(Json(json!({ "now": caller.now().0, "samples": *caller.site.history.lock() })))
 }
 
-/// Takes samples until the node ends.
+/// Takes samples until the node ends, and logs the changes of its warnings.
 pub(super) async fn record(site: Arc<Site>, data_dir: PathBuf) {
     let (mut reads, mut writes, mut since) = (Times::default(), Times::default(), Instant::now());
+    let mut warnings = WarningLog::default();
     loop {
         sleep(SAMPLE_EVERY).await;
         let Some(metrics) = site.metrics(ClientKey::Unauthenticated(None, 0)).await else { return };
+        warnings.follow(&metrics.status);
         let elapsed = std::mem::replace(&mut since, Instant::now()).elapsed();
         let path = data_dir.clone();
         let space = spawn_blocking(move || (used_bytes(&path), disk::free_bytes(&path).ok()));

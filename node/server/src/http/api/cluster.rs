@@ -45,9 +45,10 @@ pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     caller.authorize(Some(Right::Read)).await?;
     let metrics = caller.site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
-    let hottest = metrics.hottest.iter().map(
-        |(keyspace, hot)| json!({ "keyspace": keyspace, "collection": Name::of(&hot.collection), "share": hot.share }),
-    );
+    let hottest = metrics.hottest.iter().map(|(keyspace, hot)| {
+        let (collection, key) = (Name::of(&hot.collection), hot.key.as_ref().map(Name::of));
+        json!({ "keyspace": keyspace, "collection": collection, "key": key, "share": hot.share })
+    });
     let largest = metrics.largest.iter().map(|(keyspace, one)| {
         let name = Name::of(&one.collection);
         json!({ "keyspace": keyspace, "collection": name, "keys": one.rows_count, "bytes": one.bytes })
