@@ -418,7 +418,7 @@ const WAIT_MIN: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest time of an attempt. A handshake takes one round trip; its first packet is repeated after 0.3, 0.9
 /// and 2.1 s.
-const DIAL_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const DIAL_WITHIN: Duration = Duration::from_secs(3);
 /// The head start of each of a node's addresses over the next one: the minimum of RFC 8305 §8.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 /// Delay after all addresses of a seed have responded. Its name may have more addresses by then.

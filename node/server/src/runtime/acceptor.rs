@@ -32,6 +32,7 @@ use crate::http::{Web, web_transport};
 use crate::limits::connection_limit::{ConnectionLimit, ConnectionPermit};
 use crate::limits::slots::FairSlot;
 use crate::limits::time_shares::{Payer, step};
+use crate::peer::DIAL_WITHIN;
 use crate::quic::endpoint::{self, MEMBERS_CONNECTIONS_COUNT};
 use crate::quic::handshakes::HandshakeQueue;
 use crate::quic::packets::{Accepted, ConnectionTask, Handshake, contain};
@@ -94,7 +95,12 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
 
 /// Begins the handshake when the round robin reaches the connection's address, and serves the connection.
 async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
+    let arrived = tokio::time::Instant::now();
     let slot = slot.await;
+    if arrived.elapsed() > DIAL_WITHIN {
+        // A node has given up by now, and a client that still waits repeats its first packet.
+        return incoming.ignore();
+    }
     let from = incoming.remote_address();
     let is_member = acceptor.limits.members().contains(&from.ip());
     let limit = if is_member { &acceptor.limits.for_members } else { &acceptor.limits.for_clients };
