@@ -128,7 +128,9 @@ impl<T: Copy> Coordinator<T> {
             if !matches!(request, DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_)) {
                 let subject = request.subject();
                 let [collection, key] = [subject.collection, subject.key].map(Option::unwrap_or_default);
-                self.hot.note(cluster.now.instant, subject.keyspace, collection, key);
+                if validate::names(collection, key).is_ok() {
+                    self.hot.note(cluster.now.instant, subject.keyspace, collection, key);
+                }
             }
             Execution::of(cluster, &client, request, refusal_of_parts)
         });
