@@ -417,6 +417,8 @@ pub struct Status {
     /// Partitions of the whole cluster with fewer complete and working replicas than they should have
     /// (docs/design/layouts.md#under-replicated-partitions). Stop another node only while this is 0.
     pub under_replicated_partitions: u64,
+    /// Whether the node serves, has its data, and was reached by the live members, or why not. Peers that are down do not matter.
+    pub ready: Result<(), String>,
     /// The node's view of each member, itself included.
     pub members: Vec<MemberStatus>,
     /// Warnings: names of resources near their limit, or without one.

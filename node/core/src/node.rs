@@ -439,6 +439,7 @@ impl Node {
         self.repair(now, RepairInput::Tick, out);
         self.spread_condition(now, out);
         self.gossip(now, GossipInput::Tick, out);
+        self.check_links(None);
     }
 
     /// Creates a request to another node.

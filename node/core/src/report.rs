@@ -13,6 +13,7 @@ mod losses;
 mod members;
 mod metrics;
 mod redundancy;
+mod readiness;
 mod removal;
 mod repair;
 mod status;

@@ -93,6 +93,8 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) serves_relaxed: bool,
     /// The present condition, which gossip learns at the next tick.
     pub(crate) condition: MemberCondition,
+    /// Live members that have not been linked with this process yet.
+    pub(crate) awaited_links: Vec<NodeId>,
     /// Whether another process runs under this node's id.
     pub(crate) has_duplicate: bool,
     /// Whether other nodes refuse this process until another one has ended.
