@@ -264,6 +264,10 @@ pub(crate) struct DevNode {
     /// The last process of the node.
     pub(crate) pid: u32,
     pub(crate) running: bool,
+    /// Whether its process is suspended.
+    pub(crate) paused: bool,
+    /// The names of the nodes to which its link is cut.
+    pub(crate) cut_from: Vec<String>,
 }
 
 impl DevInfo {
@@ -354,7 +358,14 @@ mod tests {
         assert_eq!(DevInfo::read(dir.path()).unwrap_err().code(), "config");
         let info = DevInfo {
             url: "shoal://a".into(),
-            nodes: vec![DevNode { name: "n1".into(), address: "a:1".into(), pid: 1, running: true }],
+            nodes: vec![DevNode {
+                name: "n1".into(),
+                address: "a:1".into(),
+                pid: 1,
+                running: true,
+                paused: false,
+                cut_from: Vec::new(),
+            }],
             control: ControlAccess { port: 1, secret: "s".into() },
             login: None,
         };

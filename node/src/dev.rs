@@ -2,13 +2,16 @@
 //!
 //! Shape: a directory holds the cluster secret, the data and log of each node and, while the cluster runs,
 //! `connect-info`, which the other commands find by themselves. `control` brings orders to stop, start, add and remove
-//! nodes. Invariants: a child ends when its standard input closes, so no child outlives this process; at a stop every
+//! nodes, and to cause faults.
+//! Invariants: a child ends when its standard input closes, so no child outlives this process; at a stop every
 //! node finishes its acknowledged writes; the same directory starts the same cluster.
 
+mod chaos;
 mod child;
 mod commands;
 mod control;
 mod directory;
+mod faults;
 mod greeting;
 pub(crate) mod joining;
 mod login;
@@ -19,12 +22,12 @@ use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connection::{Connect, DEV_DIR_DEFAULT, DevInfo};
 use crate::terminal::build::warn_if_debug;
 use crate::terminal::failure::{ENDED, Failure};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note};
 use crate::terminal::signals::stop_ordered;
 use control::DevControl;
 use directory::DevDirectory;
@@ -159,7 +162,13 @@ impl Dev {
     /// Carries out orders, and reports and restarts nodes that end, until a stop is ordered.
     async fn watch(&mut self, mut stop: Pin<&mut impl Future<Output = std::io::Result<()>>>) -> Result<(), Failure> {
         loop {
-            let next = self.nodes.next_restart();
+            if self.nodes.is_chaos_abandoned() {
+                if let Err(failure) = self.nodes.obey(&control::NodeOrder::Heal).await {
+                    note(failure);
+                }
+                self.announce()?;
+            }
+            let (next, has_chaos) = (self.nodes.next_restart(), self.nodes.has_chaos);
             tokio::select! {
                 ordered = &mut stop => return Ok(ordered?),
                 ended = self.nodes.any_ended() => self.nodes.mourn(&ended?, self.restart_after),
@@ -167,6 +176,7 @@ impl Dev {
                     self.nodes.restart_due()?;
                     self.announce()?;
                 }
+                () = sleep(POLL_EVERY), if has_chaos => {}
                 Some((order, response)) = self.control.next() => {
                     let done = self.nodes.obey(&order).await;
                     let info = if order == control::NodeOrder::List { self.info() } else { self.announce() };

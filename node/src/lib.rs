@@ -14,6 +14,8 @@
 
 mod bench;
 mod bulk;
+#[doc(hidden)]
+pub mod chaos;
 mod cluster;
 mod connection;
 mod data;

@@ -5,11 +5,13 @@ pub(crate) mod supervisor;
 use std::io::Read;
 
 use shoal_server::config::ServerConfig;
+use shoal_server::faults::PeerFaults;
 use shoal_server::{Server, ServerFailure, allow_all_open_files};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
 use self::supervisor::{ServiceState, notify};
+use crate::chaos::pipe;
 use crate::connection::config::ConfigSource;
 use crate::dev::joining;
 use crate::terminal::build::DEBUG_WARNING;
@@ -26,6 +28,9 @@ pub(crate) struct Args {
     /// Stop when standard input closes, so that the server ends with its parent process.
     #[arg(long, help_heading = None)]
     until_stdin_closes: bool,
+    /// For `shoal dev`: begin with these faults, and take orders on standard input until it closes.
+    #[arg(long, hide = true, value_parser = pipe::parse_faults)]
+    link_faults: Option<PeerFaults>,
     /// Log filter, such as `info` or `shoal_core=debug`.
     #[arg(long, help_heading = None, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
     log: String,
@@ -52,7 +57,10 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         );
     }
     allow_all_open_files();
-    let mut parent_gone = args.until_stdin_closes.then(stdin_closed);
+    let mut parent_gone = match args.link_faults {
+        Some(faults) => Some(pipe::follow_parent(config.listen, faults)),
+        None => args.until_stdin_closes.then(stdin_closed),
+    };
     // Before the server starts, so that no signal is missed.
     let mut stop = server_stops()?;
     loop {
@@ -110,6 +118,7 @@ async fn serve(
         () = stop() => {}
         () = ready => {}
         () = renew => {}
+        () = pipe::forward_orders(&stopper) => {}
         () = async { match parent_gone.as_mut() { Some(gone) => { let _ = gone.await; } None => std::future::pending().await } } => {}
     }
     tracing::info!(name, "stopping");

@@ -3,7 +3,7 @@
 const EVERY_MS = 2000;
 
 const find = (id) => document.getElementById(id);
-// Each has `name`, `running` and `origin`.
+// Each has `name`, `running` and `origin`; from `shoal dev` also `paused`, and the number of its cut links, `cuts`.
 let nodes = [];
 let devices = [];
 let canControl = false;
@@ -40,8 +40,8 @@ export class Network {
   }
 }
 
-// Moves the secrets out of the link that `shoal dev` prints. It ends in `#dev=PORT-SECRET`, which allows stopping and
-// starting nodes, and with a policy in `&token=TOKEN`.
+// Moves the secrets out of the link that `shoal dev` prints. It ends in `#dev=PORT-SECRET`, which allows stopping,
+// starting and isolating nodes, and with a policy in `&token=TOKEN`.
 export function takeLink() {
   const given = new URLSearchParams(location.hash.slice(1));
   if (/^\d+-[0-9a-f]+$/.test(given.get('dev'))) localStorage.setItem('shoal-dev', given.get('dev'));
@@ -80,6 +80,7 @@ async function refresh(order) {
   nodes = controlled ?? (await askNodes().catch(() => nodes.map((node) => ({ ...node, running: false }))));
 
   showRows(find('nodes'), 'node', nodes.map((node) => ({ id: node.name, ...node })), showNode);
+  showSplit();
   showWires();
   const running = nodes.filter((node) => node.running);
   const isOwnStopped = nodes.some(({ origin, running }) => !running && new URL(origin).port === location.port);
@@ -93,7 +94,7 @@ async function askDev(order) {
   const request = { method: 'POST', headers: { authorization: `Bearer ${secret}` }, body: JSON.stringify(order) };
   const outcome = await (await fetch(`http://127.0.0.1:${port}/`, request)).json();
   if (order !== 'list') refusal = outcome.failed?.message;
-  return outcome.nodes?.map(({ name, running, address }) => ({ name, running, origin: `http://${address}` })) ?? nodes;
+  return outcome.nodes?.map((node) => ({ ...node, running: node.running && !node.paused, cuts: node.cut_from.length, origin: `http://${node.address}` })) ?? nodes;
 }
 
 // Returns the nodes as one of them knows them by gossip.
@@ -105,16 +106,30 @@ async function askNodes() {
     .sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
 }
 
-function showNode(row, { name, running }) {
+function showNode(row, { name, running, paused, cuts }) {
+  const isolated = 2 * cuts >= nodes.length;
+  row.classList.toggle('isolated', isolated);
   row.classList.toggle('running', running);
   row.querySelector('h2').textContent = name;
-  row.querySelector('p').textContent = running ? 'running' : canControl ? 'stopped' : 'unreachable';
+  row.querySelector('p').textContent = running ? (isolated ? 'isolated' : 'running') : paused ? 'paused' : canControl ? 'stopped' : 'unreachable';
   const action = running ? 'Stop' : 'Start';
   const button = Object.assign(row.querySelector('button'), { hidden: !canControl, textContent: action, ariaLabel: `${action} ${name}` });
+  orderOnClick(button, () => ({ [action.toLowerCase()]: name }));
+}
+
+// The split cuts off the node that Bob uses, so that his next write finds no quorum there.
+function showSplit() {
+  const isSplit = nodes.some(({ cuts }) => cuts > 0);
+  const button = Object.assign(find('split'), { hidden: !canControl || nodes.length < 2, textContent: `${isSplit ? 'Heal' : 'Split'} the cluster` });
+  const victim = () => nodes.find(({ name }) => name === devices.at(-1).db.status.node) ?? nodes.at(-1);
+  orderOnClick(button, () => (isSplit ? 'heal' : { isolate: { nodes: [victim().name], from: [] } }));
+}
+
+function orderOnClick(button, order) {
   button.onclick = async () => {
     if (button.ariaDisabled) return;
     button.ariaDisabled = 'true';
-    await refresh({ [action.toLowerCase()]: name });
+    await refresh(order());
     button.ariaDisabled = null;
   };
 }
@@ -133,6 +148,7 @@ function showWires() {
 
 function advice(running, all) {
   if (running === 0) return 'No node responds. Writes wait on the devices.';
+  if (nodes.some(({ cuts }) => cuts > 0)) return 'Writes need a majority of the nodes. Devices look for the side that has one.';
   if (running === all) return canControl ? 'No node is a leader. Stop any of them.' : 'To stop nodes from here, open the link that “shoal dev” prints.';
   if (running === all - 1 && all >= 3) return 'Writes go on. The missing node catches up when it returns.';
   return 'Writes that reach too few nodes wait on the devices.';

@@ -49,6 +49,21 @@ test('an offline device exchanges no writes, also after a reload, and then all c
   await page.close();
 });
 
+test('the page splits the cluster, and a device at the isolated node gets its write through', async () => {
+  const { page, ada, bob } = await openDemo(context, cluster.demo);
+  await bob.synced();
+  await page.getByRole('button', { name: 'Split the cluster' }).click();
+  await page.locator('#nodes .isolated').waitFor();
+  await bob.add('Rice');
+  await ada.has('Rice');
+  await bob.synced();
+  await picture(page, 'demo-split');
+
+  await page.getByRole('button', { name: 'Heal the cluster' }).click();
+  await page.locator('#nodes .isolated').waitFor({ state: 'detached' });
+  await page.close();
+});
+
 test('on a phone, the page stops and starts nodes, and opens again while all of them are stopped', async () => {
   const { page, ada, bob, press } = await openDemo(context, cluster.demo);
   await page.setViewportSize({ width: 390, height: 780 });
@@ -83,7 +98,7 @@ test('the demo inside the program takes a token, shows refused writes, and stops
   await ada.add('Milk');
   await ada.button('Discard').click();
   await page.waitForSelector('#nodes .running');
-  assert.equal(await page.locator('#nodes button:visible').count(), 0);
+  assert.equal(await page.locator('#cluster button:visible').count(), 0);
 
   await page.goto('about:blank');
   await page.goto(`${plain.url(0)}/demo/#token=${await token('write')}`);

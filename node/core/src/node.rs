@@ -334,6 +334,7 @@ impl Node {
             }
             Input::PacketSize { to, bytes } => self.gossip(now, GossipInput::PacketSize { to, bytes }, out),
             Input::Drain => self.run_decommission(now, crate::decommission::Input::Drain, out),
+            Input::AntiEntropy => self.repair(now, RepairInput::FullAntiEntropy, out),
             Input::Leave => self.gossip(now, GossipInput::Leave, out),
             Input::SeedFound { seed, node } => {
                 self.cluster.peers.failed_seeds.remove(&seed);

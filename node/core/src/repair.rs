@@ -132,6 +132,7 @@ impl Repair {
                     self.schedule.hurry(now, peer, partitions);
                 }
             }
+            RepairInput::FullAntiEntropy => self.schedule.hurry_all(now),
             RepairInput::LostRows(lost) => {
                 self.interrupt_walks(|of| lost.contains(&of) && !Rule::LossesHereEndWalks.is_broken())
             }

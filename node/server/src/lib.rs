@@ -21,6 +21,8 @@ pub mod tls;
 
 pub use os::open_files::allow_all_open_files;
 #[doc(hidden)]
+pub use quic::faults;
+#[doc(hidden)]
 pub use quic::packets::PacketCheck;
 pub use runtime::renewal::Renewer;
 pub use runtime::server::{Facts, RunningServer, Server, ServerFailure, StartError, Stopper};

@@ -22,9 +22,9 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 #[cfg(unix)]
-use self::family::{ProcessFamily, Signals};
+pub(crate) use self::family::{ProcessFamily, Signals};
 #[cfg(not(unix))]
-use self::single_process::{ConsoleEvents as Signals, SingleProcess as ProcessFamily};
+pub(crate) use self::single_process::{ConsoleEvents as Signals, SingleProcess as ProcessFamily};
 use super::conditional::versioned;
 use crate::connection::{Connect, address, seconds};
 use crate::terminal::environment::FENCE_VARIABLE;
@@ -153,7 +153,7 @@ fn grace(remaining: Duration, margin: Duration) -> Duration {
 }
 
 /// Returns the exit code as a shell reports it.
-fn exit_code(status: ExitStatus) -> u8 {
+pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     #[cfg(unix)]
     let code = status.code().or_else(|| Some(128 + std::os::unix::process::ExitStatusExt::signal(&status)?));
     #[cfg(not(unix))]

@@ -2,15 +2,18 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::os::private_files;
-use tokio::process::{ChildStdin, Command};
+use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
 use super::{CLUSTER_NAME, DevDirectory};
+use crate::chaos::links::Links;
+use crate::chaos::pipe::NodePipe;
+use crate::chaos::storm::Fault;
 use crate::connection::DevNode;
 use crate::terminal::failure::{ENDED, Failure};
 
@@ -20,6 +23,8 @@ pub(super) struct Child {
     pub(super) address: SocketAddr,
     /// When the node is started again, if it has ended by itself.
     pub(super) restart_at: Option<Instant>,
+    /// The fault that has ended or suspended the process, until it is healed.
+    pub(super) fault: Option<Fault>,
     program: PathBuf,
     arguments: Vec<String>,
     log: PathBuf,
@@ -31,7 +36,7 @@ pub(super) struct Child {
 struct Running {
     process: tokio::process::Child,
     /// Closing it tells the child to stop.
-    stdin: Option<ChildStdin>,
+    pipe: Option<NodePipe>,
 }
 
 impl Child {
@@ -45,8 +50,7 @@ impl Child {
         let name = format!("n{number}");
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
 
-        let mut arguments: Vec<String> =
-            ["server", "--until-stdin-closes", "--cluster", CLUSTER_NAME].map(str::to_owned).into();
+        let mut arguments: Vec<String> = ["server", "--cluster", CLUSTER_NAME].map(str::to_owned).into();
         let settings = [
             ("--name", name.clone()),
             ("--zone", name.clone()),
@@ -59,23 +63,33 @@ impl Child {
 
         let log = directory.log(&name);
         let program = std::env::current_exe()?;
-        Ok(Self { name, address, restart_at: None, program, arguments, log, running: None, pid: 0, status: None })
+        Ok(Self {
+            name,
+            address,
+            restart_at: None,
+            fault: None,
+            program,
+            arguments,
+            log,
+            running: None,
+            pid: 0,
+            status: None,
+        })
     }
 
     /// Starts the process in its own process group, so that ctrl-C reaches only the parent, which then stops
     /// all nodes. `addresses` are those of all nodes, and the first two are the seeds: if one loses its data, it
     /// learns from the other that there is a cluster (docs/design/layouts.md#formation).
-    pub(super) fn spawn(&mut self, addresses: &[SocketAddr]) -> Result<(), Failure> {
+    pub(super) fn spawn(&mut self, addresses: &[SocketAddr], links: &Links) -> Result<(), Failure> {
         let log = private_files::open(private_files::options().append(true), &self.log);
         let log = log.map_err(|error| Failure::file(&self.log, &error))?;
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars_os() {
-            // Short days let a user watch how deleted keys are purged.
-            if name.to_string_lossy().starts_with("SHOAL_") && name != "SHOAL_DAY_MS" {
+            if name.to_string_lossy().starts_with("SHOAL_") && !PASSED_VARIABLES.iter().any(|passed| name == *passed) {
                 command.env_remove(name);
             }
         }
-        command.args(&self.arguments).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
+        command.args(&self.arguments).stderr(log);
         command.args(["--expect", &addresses.len().to_string()]);
         let limits = ServerLimits::for_shared_machine(addresses.len());
         command.args(["--memory-bytes-max", &limits.node.storage.bytes.to_string()]);
@@ -86,11 +100,12 @@ impl Child {
         };
         #[cfg(unix)]
         command.process_group(0);
-        let mut process = command.spawn().map_err(|error| Failure::file(&self.program, &error))?;
-        let stdin = process.stdin.take();
+        let spawned = NodePipe::spawn(&mut command, links.of(self.address));
+        let (process, pipe) = spawned.map_err(|error| Failure::file(&self.program, &error))?;
+        self.fault = None;
         self.pid = process.id().unwrap_or(0);
         self.restart_at = None;
-        self.running = Some(Running { process, stdin });
+        self.running = Some(Running { process, pipe: Some(pipe) });
         Ok(())
     }
 
@@ -102,12 +117,14 @@ impl Child {
         self.pid
     }
 
-    pub(super) fn info(&self) -> DevNode {
+    pub(super) fn info(&self, cut_from: Vec<String>) -> DevNode {
         DevNode {
             name: self.name.clone(),
             address: self.address.to_string(),
             pid: self.pid,
             running: self.is_running(),
+            paused: self.is_paused(),
+            cut_from,
         }
     }
 
@@ -124,9 +141,41 @@ impl Child {
         self.status.map_or_else(|| "unknown".to_owned(), |status| status.to_string())
     }
 
-    pub(super) fn order_stop(&mut self) {
+    /// Returns the way to give orders to the node, if it can read them now.
+    pub(super) fn pipe(&mut self) -> Option<&mut NodePipe> {
+        if self.is_paused() { None } else { self.running.as_mut()?.pipe.as_mut() }
+    }
+
+    /// Kills the process, if there is one, and waits for its end.
+    pub(super) async fn kill(&mut self) -> Result<(), Failure> {
         if let Some(running) = &mut self.running {
-            running.stdin = None;
+            running.process.kill().await?;
+        }
+        (self.running, self.restart_at, self.fault) = (None, None, Some(Fault::Kill));
+        Ok(())
+    }
+
+    /// Suspends the process. If `shoal dev` is killed, the kernel continues it, because its process group is orphaned.
+    pub(super) fn pause(&mut self) -> Result<(), Failure> {
+        suspend(self.pid, true)?;
+        self.fault = Some(Fault::Pause);
+        Ok(())
+    }
+
+    pub(super) fn resume(&mut self) {
+        if self.is_paused() && suspend(self.pid, false).is_ok() {
+            self.fault = None;
+        }
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_running() && self.fault == Some(Fault::Pause)
+    }
+
+    pub(super) fn order_stop(&mut self) {
+        self.resume();
+        if let Some(running) = &mut self.running {
+            running.pipe = None;
         }
     }
 
@@ -146,3 +195,18 @@ impl Child {
         Err(Failure::new(ENDED, format!("{} has ended with {status}; see {}", self.name, self.log.display())))
     }
 }
+
+#[cfg(unix)]
+fn suspend(pid: u32, is_suspended: bool) -> std::io::Result<()> {
+    use rustix::process::{Pid, Signal, kill_process};
+    let pid = Pid::from_raw(pid.cast_signed()).ok_or(std::io::ErrorKind::NotFound)?;
+    Ok(kill_process(pid, if is_suspended { Signal::STOP } else { Signal::CONT })?)
+}
+
+#[cfg(not(unix))]
+fn suspend(_: u32, _: bool) -> std::io::Result<()> {
+    Err(std::io::Error::other("pausing a node needs Unix signals"))
+}
+
+/// The settings that nodes inherit. Short days let a user watch how deleted keys are purged.
+const PASSED_VARIABLES: [&str; 2] = ["SHOAL_DAY_MS", "SHOAL_OTLP_ENDPOINT"];

@@ -10,7 +10,7 @@ use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 
 use super::control::{NodeOrder, give};
-use super::{directory, login, nodes, readiness};
+use super::{chaos, directory, faults, login, nodes, readiness};
 use crate::cluster::layout;
 use crate::connection::{Connect, ControlAccess, DevInfo, DevNode, dev_does_not_run};
 use crate::terminal::failure::{ENDED, Failure};
@@ -20,6 +20,9 @@ use crate::terminal::output::{Output, note};
 pub(super) enum DevCommand {
     #[command(flatten)]
     Nodes(NodeCommand),
+    #[command(flatten)]
+    Faults(faults::FaultCommand),
+    Chaos(chaos::ChaosArgs),
     /// Print an access token of a user of the development login. It lasts 24 hours.
     Token(login::DevTokenArgs),
     /// Run only the development login, for another cluster on this machine, and apply a policy to that cluster.
@@ -34,7 +37,7 @@ pub(super) enum NodeCommand {
         /// Name of the node, such as n3.
         node: String,
     },
-    /// Start a stopped node, and wait until it serves.
+    /// Start a stopped, killed or paused node, and wait until it serves.
     Start {
         /// Name of the node, such as n3.
         node: String,
@@ -49,25 +52,34 @@ pub(super) enum NodeCommand {
 }
 
 /// A running `shoal dev`, as another process sees it.
-struct RunningDev<'a> {
-    path: &'a Path,
-    url: ClusterUrl,
-    token: String,
-    access: ControlAccess,
+pub(super) struct RunningDev<'a> {
+    pub(super) path: &'a Path,
+    pub(super) url: ClusterUrl,
+    pub(super) token: String,
+    pub(super) access: ControlAccess,
 }
 
 pub(super) async fn run(command: DevCommand, path: &Path, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let info = || DevInfo::read(path)?.ok_or_else(dev_does_not_run);
     match command {
-        DevCommand::Nodes(command) => change_nodes(command, path, info()?, out).await,
+        DevCommand::Nodes(command) => change_nodes(command, &RunningDev::new(path, info()?)?, out).await,
+        DevCommand::Faults(command) => faults::run(command, &RunningDev::new(path, info()?)?, out).await,
+        DevCommand::Chaos(args) => chaos::run(args, &RunningDev::new(path, info()?)?).await,
         DevCommand::Token(args) => login::token(args, &info()?, out).await,
         DevCommand::Login(args) => login::run(args, connect, out).await,
     }
 }
 
-async fn change_nodes(command: NodeCommand, path: &Path, info: DevInfo, out: &mut Output) -> Result<(), Failure> {
-    let access = info.control;
-    let dev = RunningDev { path, url: info.url.parse()?, token: directory::token_in(path)?, access };
+async fn change_nodes(command: NodeCommand, dev: &RunningDev<'_>, out: &mut Output) -> Result<(), Failure> {
+    if matches!(command, NodeCommand::Add | NodeCommand::Remove { .. }) {
+        let nodes = give(&dev.access, &NodeOrder::List).await?;
+        if let Some(node) = nodes.iter().find(|node| node.paused || !node.cut_from.is_empty()) {
+            return Err(Failure::usage(format!(
+                "{} is paused or has a cut link; run `shoal dev heal` first",
+                node.name
+            )));
+        }
+    }
 
     let (node, state) = match command {
         NodeCommand::Stop { node } => {
@@ -85,13 +97,30 @@ async fn change_nodes(command: NodeCommand, path: &Path, info: DevInfo, out: &mu
         }
         NodeCommand::Remove { node } => (dev.remove(&node).await?, "removed"),
     };
+    print(&node, state, out)
+}
+
+pub(super) fn print(node: &DevNode, state: &str, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.document(&json!({ "name": node.name, "address": node.address, "state": state }));
     }
     out.line(format_args!("{}  {}  {state}", node.name, node.address))
 }
 
-impl RunningDev<'_> {
+impl<'a> RunningDev<'a> {
+    fn new(path: &'a Path, info: DevInfo) -> Result<Self, Failure> {
+        Ok(Self { path, url: info.url.parse()?, token: directory::token_in(path)?, access: info.control })
+    }
+
+    /// Ends all faults, and waits until the running nodes serve and reach each other.
+    pub(super) async fn heal(&self) -> Result<Vec<DevNode>, Failure> {
+        let nodes = give(&self.access, &NodeOrder::Heal).await?;
+        for node in nodes.iter().filter(|node| node.running) {
+            self.serving(node.clone()).await?;
+        }
+        Ok(nodes)
+    }
+
     /// Waits until a node that was just started serves.
     async fn serving(&self, node: DevNode) -> Result<DevNode, Failure> {
         let running_count = async || {
@@ -100,7 +129,10 @@ impl RunningDev<'_> {
                 let ended = Failure::new(ENDED, format!("{} did not start", node.name));
                 return Err(ended.hint(directory::last_lines(self.path, &node.name)));
             }
-            Ok(nodes.iter().filter(|node| node.running).count())
+            Ok(nodes
+                .iter()
+                .filter(|other| other.running && !other.paused && !other.cut_from.contains(&node.name))
+                .count())
         };
         readiness::of_node(&self.url, &node.address, &self.token, running_count).await?;
         Ok(node)

@@ -4,10 +4,11 @@
 //! response is an `OrderOutcome`. Port and secret are new at each start. Commands find them in `connect-info`; the page
 //! finds the port and a weaker secret in the link that `shoal dev` prints.
 //! Invariants: nodes have no such port. An order needs the secret and this port's own `Host`. A page must come from
-//! this machine. Its secret cannot add or remove nodes.
+//! this machine. Its secret can only stop, start, isolate and heal nodes.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
@@ -26,6 +27,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::POLL_EVERY;
+use crate::chaos::storm::Fault;
 use crate::connection::{ControlAccess, DevNode, dev_does_not_run};
 use crate::terminal::failure::{ENDED, Failure, LISTEN, NOT_FOUND, PORT_IN_USE, SYSTEM, USAGE};
 
@@ -41,6 +43,27 @@ pub(super) enum NodeOrder {
     Add,
     /// Stop a node and delete its data. The caller has taken it out of the layout before.
     Remove(String),
+    /// Cause a fault. With `is_chaos`, all faults are healed when `shoal dev chaos` ends.
+    Inject {
+        node: String,
+        fault: Fault,
+        is_chaos: bool,
+    },
+    /// Cut the links between `nodes` and `from`, or all other nodes if that is empty.
+    Isolate {
+        nodes: Vec<String>,
+        from: Vec<String>,
+    },
+    /// Delay each direction between `node` and `to`, or all other nodes if that is empty.
+    Delay {
+        node: String,
+        delay: Duration,
+        to: Vec<String>,
+    },
+    /// End all faults.
+    Heal,
+    /// Let every node begin anti-entropy on all its partitions.
+    AntiEntropy,
 }
 
 /// The response to an order.
@@ -190,8 +213,12 @@ fn authorize(
         return Err((StatusCode::UNAUTHORIZED, "the secret is missing or wrong\n"));
     }
     let order = serde_json::from_slice(body).map_err(|_| (StatusCode::BAD_REQUEST, "invalid order\n"))?;
-    if !has(&access.secret) && matches!(order, NodeOrder::Add | NodeOrder::Remove(_)) {
-        return Err((StatusCode::FORBIDDEN, "a page may only stop and start nodes\n"));
+    let is_for_pages = matches!(
+        order,
+        NodeOrder::List | NodeOrder::Stop(_) | NodeOrder::Start(_) | NodeOrder::Isolate { .. } | NodeOrder::Heal
+    );
+    if !has(&access.secret) && !is_for_pages {
+        return Err((StatusCode::FORBIDDEN, "a page may only stop, start, isolate and heal nodes\n"));
     }
     Ok(order)
 }
@@ -207,5 +234,5 @@ fn address(access: &ControlAccess) -> SocketAddr {
 
 /// Most orders that wait. They are carried out one after another.
 const ORDERS_COUNT_MAX: usize = 16;
-/// Longest order: a word and the name of a node.
+/// Longest order: a few words and the names of all nodes.
 const ORDER_BYTES_MAX: usize = 1 << 10;

@@ -37,19 +37,12 @@ impl DevDirectory {
         private_files::make_directory(path).map_err(|error| Failure::file(path, &error))?;
         // The absolute path also works from the directories of the children and of the user.
         let path = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
-        let lock_path = path.join("lock");
-        let lock = private_files::options().truncate(false).write(true).open(&lock_path);
-        let lock = lock.map_err(|error| Failure::file(&lock_path, &error))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                return Err(Failure::new(
-                    DATA_DIR,
-                    format!("another `shoal dev` runs on {}; stop it, or choose another --data-dir", path.display()),
-                ));
-            }
-            Err(TryLockError::Error(error)) => return Err(Failure::file(&lock_path, &error)),
-        }
+        let Some(lock) = try_lock(&path.join("lock"))? else {
+            return Err(Failure::new(
+                DATA_DIR,
+                format!("another `shoal dev` runs on {}; stop it, or choose another --data-dir", path.display()),
+            ));
+        };
         let last_number = last_number(&path, nodes.unwrap_or(NODES_DEFAULT))?;
         let secrets = secrets(&DevInfo::secret_file(&path))?;
         let directory = Self { path, secrets, last_number, is_new, _lock: lock };
@@ -90,6 +83,11 @@ impl DevDirectory {
     /// Notes that a stopped node is gone, and deletes its data. Its log stays.
     pub(super) fn remove(&self, node: &str) -> Result<(), Failure> {
         write(&self.path.join(format!("{node}.removed")), "")?;
+        self.wipe(node)
+    }
+
+    /// Deletes the data of a node that does not run.
+    pub(super) fn wipe(&self, node: &str) -> Result<(), Failure> {
         match std::fs::remove_dir_all(self.data(node)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::file(&self.data(node), &error)),
             Ok(()) | Err(_) => Ok(()),
@@ -139,6 +137,21 @@ impl DevDirectory {
     pub(super) fn withdraw(&self) {
         // The file is missing if the cluster did not start.
         let _ = std::fs::remove_file(DevInfo::path(&self.path));
+    }
+}
+
+/// Takes the lock that `shoal dev chaos` holds while it runs; `None` if it is taken.
+pub(super) fn lock_chaos(directory: &Path) -> Result<Option<File>, Failure> {
+    try_lock(&directory.join("chaos.lock"))
+}
+
+fn try_lock(path: &Path) -> Result<Option<File>, Failure> {
+    let file = private_files::options().truncate(false).write(true).open(path);
+    let file = file.map_err(|error| Failure::file(path, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(Failure::file(path, &error)),
     }
 }
 

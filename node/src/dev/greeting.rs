@@ -91,7 +91,7 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
 
     let place = if here { String::new() } else { format!(" --data-dir '{}'", directory.path().display()) };
     let last = info.nodes.last().map_or("", |node| &node.name);
-    out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove"))?;
+    out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove, isolate, heal, chaos"))?;
 
     if let Some(node) = info.nodes.first().filter(|_| info.login.is_some()) {
         let header = format!("Authorization: Bearer $({shoal} dev token ada{place})");

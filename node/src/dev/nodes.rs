@@ -3,6 +3,8 @@
 //! Shape: the node with number `k` is called `nk`, and listens on the `k`th port from the first one.
 //! Invariant: a node that was stopped by an order stays stopped until an order, or the next `shoal dev`, starts it.
 
+mod injection;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::child::Child;
 use super::control::NodeOrder;
 use super::{DevDirectory, NODES_MAX, POLL_EVERY};
+use crate::chaos::links::Links;
 use crate::connection::DevNode;
 use crate::terminal::failure::{Failure, NOT_FOUND};
 use crate::terminal::output::note;
@@ -21,14 +24,17 @@ use crate::terminal::output::note;
 pub(super) struct DevNodes {
     pub(super) directory: DevDirectory,
     children: Vec<Child>,
+    links: Links,
+    /// Whether `shoal dev chaos` has caused a fault that is not healed yet.
+    pub(super) has_chaos: bool,
     port_base: u16,
     /// The arguments that all nodes get.
     common: Vec<String>,
 }
 
 impl DevNodes {
-    pub(super) const fn new(directory: DevDirectory, port_base: u16, common: Vec<String>) -> Self {
-        Self { directory, children: Vec::new(), port_base, common }
+    pub(super) fn new(directory: DevDirectory, port_base: u16, common: Vec<String>) -> Self {
+        Self { directory, children: Vec::new(), links: Links::default(), has_chaos: false, port_base, common }
     }
 
     /// Starts all nodes of the directory, or none if a port is in use.
@@ -38,7 +44,7 @@ impl DevNodes {
         let patience = if self.directory.was_abandoned() { STOP_WITHIN } else { Duration::ZERO };
         let addresses = self.running_first();
         free(&addresses, patience).await?;
-        self.children.iter_mut().try_for_each(|child| child.spawn(&addresses))
+        self.children.iter_mut().try_for_each(|child| child.spawn(&addresses, &self.links))
     }
 
     /// Tells every node to stop and waits for it.
@@ -59,10 +65,34 @@ impl DevNodes {
 
     /// Carries out an order. Stopping a stopped node, and starting a running one, change nothing.
     pub(super) async fn obey(&mut self, order: &NodeOrder) -> Result<(), Failure> {
+        let done = self.apply(order).await;
+        for child in &mut self.children {
+            let faults = self.links.of(child.address);
+            if let Some(pipe) = child.pipe() {
+                pipe.set_faults(faults).await;
+            }
+        }
+        done
+    }
+
+    async fn apply(&mut self, order: &NodeOrder) -> Result<(), Failure> {
         match order {
             NodeOrder::List => Ok(()),
             NodeOrder::Stop(name) => self.stop(self.find(name)?).await,
             NodeOrder::Start(name) => self.start(self.find(name)?).await,
+            NodeOrder::Inject { node, fault, is_chaos } => {
+                self.has_chaos |= *is_chaos;
+                self.inject(node, *fault).await
+            }
+            NodeOrder::Isolate { nodes, from } => self.isolate(nodes, from),
+            NodeOrder::Delay { node, delay, to } => self.delay(node, *delay, to),
+            NodeOrder::Heal => self.heal().await,
+            NodeOrder::AntiEntropy => {
+                for pipe in self.children.iter_mut().filter_map(Child::pipe) {
+                    pipe.begin_anti_entropy().await;
+                }
+                Ok(())
+            }
             NodeOrder::Add => self.add().await,
             NodeOrder::Remove(name) => {
                 let index = self.find(name)?;
@@ -104,7 +134,7 @@ impl DevNodes {
     pub(super) fn restart_due(&mut self) -> Result<(), Failure> {
         let (now, addresses) = (Instant::now(), self.running_first());
         for child in self.children.iter_mut().filter(|child| child.restart_at.is_some_and(|at| at <= now)) {
-            child.spawn(&addresses)?;
+            child.spawn(&addresses, &self.links)?;
             note(format_args!("{} is started again, pid {}", child.name, child.pid()));
         }
         Ok(())
@@ -116,14 +146,18 @@ impl DevNodes {
     }
 
     pub(super) fn infos(&self) -> Vec<DevNode> {
-        self.children.iter().map(Child::info).collect()
+        let info = |child: &Child| {
+            let cut = self.children.iter().filter(|other| self.links.is_cut(child.address, other.address));
+            child.info(cut.map(|other| other.name.clone()).collect())
+        };
+        self.children.iter().map(info).collect()
     }
 
     async fn stop(&mut self, index: usize) -> Result<(), Failure> {
         let child = &mut self.children[index];
-        child.restart_at = None;
+        child.order_stop();
+        (child.restart_at, child.fault) = (None, None);
         if child.is_running() {
-            child.order_stop();
             child.stopped(STOP_WITHIN).await?;
             note(format_args!("{} is stopped", child.name));
         }
@@ -133,9 +167,10 @@ impl DevNodes {
     async fn start(&mut self, index: usize) -> Result<(), Failure> {
         let addresses = self.running_first();
         let child = &mut self.children[index];
+        child.resume();
         if !child.is_running() {
             free(&[child.address], Duration::ZERO).await?;
-            child.spawn(&addresses)?;
+            child.spawn(&addresses, &self.links)?;
             note(format_args!("{} is started again, pid {}", child.name, child.pid()));
         }
         Ok(())
@@ -153,8 +188,9 @@ impl DevNodes {
 
         self.directory.add()?;
         let addresses = [self.running_first(), vec![child.address]].concat();
-        let spawned =
-            child.spawn(&addresses).map(|()| note(format_args!("{} is added, pid {}", child.name, child.pid())));
+        let spawned = child
+            .spawn(&addresses, &self.links)
+            .map(|()| note(format_args!("{} is added, pid {}", child.name, child.pid())));
         self.children.push(child);
         spawned
     }

@@ -237,6 +237,8 @@ pub(crate) const SYSTEM: FailureCode = FailureCode { name: "system", exit: 1 };
 pub(crate) const ENDED: FailureCode = FailureCode { name: "node_ended", exit: 1 };
 /// A node runs, but takes no requests yet. The cluster uses the same code.
 pub(crate) const NOT_SERVING: FailureCode = FailureCode { name: "not_serving", exit: 4 };
+/// A development cluster has not recovered from a fault in time.
+pub(crate) const NOT_RECOVERED: FailureCode = FailureCode { name: "not_recovered", exit: 1 };
 /// Too few replicas responded, so rows may be missing.
 pub(crate) const INCOMPLETE: FailureCode = FailureCode { name: "incomplete", exit: 4 };
 /// The input of an import does not have its format, or does not fit the options.
@@ -278,7 +280,7 @@ mod tests {
         let document = include_str!("../../../docs/cli.md");
         let of_this_machine = [USAGE, NOT_FOUND, IO, PORT_IN_USE, LISTEN, DATA_DIR, DAMAGED, SYSTEM, ENDED];
         for FailureCode { name: code, exit } in
-            of_this_machine.into_iter().chain([INCOMPLETE, INPUT, IMPORT, BACKUP, NOT_EMPTY])
+            of_this_machine.into_iter().chain([INCOMPLETE, INPUT, IMPORT, BACKUP, NOT_EMPTY, NOT_RECOVERED])
         {
             let row = document.lines().find(|line| line.starts_with(&format!("| `{code}` |")));
             let row = row.unwrap_or_else(|| panic!("{code} is not in docs/cli.md"));

@@ -1,9 +1,9 @@
 //! The chaos test: real nodes in their own processes and real faults. The check uses only the responses that clients
 //! got.
 //!
-//! Shape: `servers` are the nodes, and `links` is the network between them. `workers` write and read all the time.
+//! Shape: `servers` are the nodes and the network between them. `workers` write and read all the time.
 //! `callers` write conditionally and take locks.
-//! `storm` kills, stops, pauses, isolates and wipes nodes. `history` checks the responses. After each round all nodes
+//! `shoal::chaos` draws the faults, as for `shoal dev`. `history` checks the responses. After each round all nodes
 //! must have recovered. At the end each node must be able to read everything.
 //! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
 //! the test runner ends the test and prints the last state. A seed gives the same faults and the same random
@@ -12,9 +12,7 @@
 
 mod callers;
 pub mod history;
-mod links;
 mod servers;
-mod storm;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -22,13 +20,14 @@ use std::fmt;
 use std::path::Path;
 
 use futures_util::future::{join_all, join3};
-use shoal_client::{Client, KeyspaceLayout, KeyspaceSpec, Liveness};
+use shoal::chaos::recovery::is_whole;
+use shoal::chaos::storm::{Fault, Round, Storm};
+use shoal_client::{Client, KeyspaceLayout, KeyspaceSpec};
 use shoal_sim::cluster::dice::Dice;
 use shoal_sim::cluster::stage::{CONSISTENT, USUAL};
 
 use self::callers::SharedCalls;
 use self::servers::Servers;
-use self::storm::Round;
 use self::workers::{KEYSPACE, Work, Worker, read};
 use crate::programs::beside;
 
@@ -42,17 +41,21 @@ pub struct Report {
 }
 
 /// Number of rounds in which each kind of fault happens once.
-pub const ROUNDS_LEAST: usize = storm::Fault::ALL.len();
+pub const ROUNDS_LEAST: usize = Fault::ALL.len();
 
 /// Starts a cluster, runs this number of rounds with faults, and checks the responses of all clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
     live_through(seed, servers, async |dice, servers, probes, work| {
-        for round in Round::draw(dice, rounds, NODES_COUNT) {
-            println!("{round}");
-            round.begin(servers).await;
-            work.operations(round.lasting).await;
-            round.end(servers);
+        let mut storm = Storm::new(dice.number(), &Fault::ALL, NODES_COUNT);
+        for _ in 0..rounds {
+            let Round { first, second, lasting } = storm.round();
+            for (node, fault) in [first].into_iter().chain(second) {
+                println!("{fault} node{node}, for {lasting} operations");
+                servers.inject(node, fault).await;
+            }
+            work.operations(lasting.into()).await;
+            servers.heal().await;
             until_whole(probes, work).await;
         }
     })
@@ -151,29 +154,6 @@ async fn until_whole(probes: &[Client], work: &Work) {
         // Wait for a few operations first, because the clients need the processor, too.
         work.operations(OPERATIONS_BETWEEN_LOOKS).await;
     }
-}
-
-/// Checks whether all nodes have recovered. The error names the first condition that does not hold.
-async fn is_whole(probes: &[Client]) -> Result<(), String> {
-    let statuses = join_all(probes.iter().map(Client::status)).await;
-    let statuses = statuses.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    for viewer in &statuses {
-        viewer.serving.clone().map_err(|why| format!("{}: {why}", viewer.name))?;
-        for other in &statuses {
-            let Some(seen) = viewer.members.iter().find(|member| member.endpoint.node == other.node) else {
-                return Err(format!("{} does not know {}", viewer.name, other.name));
-            };
-            // A node may not have noticed yet that another one has lost its data. Then it still reports the lost
-            // store.
-            let is_new = seen.incarnation == Some(other.incarnation);
-            let state = (seen.liveness, seen.linked, seen.in_layout, seen.catching_up, is_new);
-            if state != (Liveness::Alive, true, true, false, true) {
-                let what = "(liveness, linked, in the layout, catching up, names its present store)";
-                return Err(format!("{} says of {}: {state:?} {what}", viewer.name, other.name));
-            }
-        }
-    }
-    Ok(())
 }
 
 impl fmt::Display for Report {

@@ -24,7 +24,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "node/server/src/",
         &["json limits os", "auth", "tls", "config quic", "telemetry", "connection", "http peer", "runtime", "testing"],
     ),
-    ("node/src/", &["help terminal", "connection", "cluster", "bench bulk data dev", "server", "bin"]),
+    ("node/src/", &["chaos help terminal", "connection", "cluster", "bench bulk data", "dev", "server", "bin"]),
 ];
 
 pub(super) fn imports_point_downward(file: &File<'_>) -> Vec<Finding> {

@@ -72,6 +72,8 @@ pub enum Input {
     },
     /// The node will be stopped, and must first pass on its hints. `Node::may_stop` tells when that is done.
     Drain,
+    /// Compare all partitions with their other holders now, instead of at the end of the period.
+    AntiEntropy,
     /// The process is about to end, and the other nodes must know at once. `Node::has_left` tells when they
     /// do.
     Leave,

@@ -272,6 +272,7 @@ impl WorkerRun<'_> {
             | Input::Gossip { .. }
             | Input::PacketSize { .. }
             | Input::Drain
+            | Input::AntiEntropy
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }

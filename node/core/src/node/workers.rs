@@ -77,6 +77,7 @@ impl Node {
             | Input::Gossip { .. }
             | Input::PacketSize { .. }
             | Input::Drain
+            | Input::AntiEntropy
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }

@@ -75,6 +75,8 @@ pub enum RepairInput {
     Lost { peer: NodeId, partitions: BTreeSet<Partition> },
     /// Run anti-entropy on these partitions with each peer soon.
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
+    /// Run anti-entropy on all partitions with all their other holders soon.
+    FullAntiEntropy,
     /// This node has lost rows of these partitions, so their walks must begin again.
     LostRows(BTreeSet<Partition>),
     /// End the running exchanges and restorations, and drop what they have read.

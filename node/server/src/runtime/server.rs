@@ -232,6 +232,13 @@ impl Stopper {
         }
     }
 
+    /// Lets the node compare all its partitions with their other holders now, unless it has ended.
+    pub async fn begin_anti_entropy(&self) {
+        if let Some(control) = self.control.upgrade() {
+            let _ = control.send(Control::AntiEntropy).await;
+        }
+    }
+
     /// Waits until the node serves data. Returns `false` if the node has ended.
     pub async fn serves(&self) -> bool {
         let (serves, is_serving) = oneshot::channel();

@@ -24,7 +24,7 @@ use crate::terminal::output::note;
 use crate::terminal::signals::is_ignored;
 
 /// The way to all processes of a command.
-pub(super) struct ProcessFamily {
+pub(crate) struct ProcessFamily {
     command: Child,
     /// The command's own process group, if it has one.
     group: Option<Pid>,
@@ -35,10 +35,10 @@ pub(super) struct ProcessFamily {
 }
 
 /// The signals that would end this process. Ignored ones are left alone, so that the command ignores them, too.
-pub(super) struct Signals(mpsc::Receiver<ReceivedSignal>);
+pub(crate) struct Signals(mpsc::Receiver<ReceivedSignal>);
 
 #[derive(Clone, Copy)]
-pub(super) struct ReceivedSignal {
+pub(crate) struct ReceivedSignal {
     signal: Signal,
     /// Whether a key at the terminal has sent it, to the whole group of this process.
     is_typed: bool,
@@ -54,7 +54,7 @@ struct ProcessEntry {
 }
 
 impl ProcessFamily {
-    pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
+    pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(getpid()));
         let inherited = descendants(&[]).iter().map(|process| process.id).collect();
@@ -71,7 +71,7 @@ impl ProcessFamily {
     }
 
     /// Forwards signals until the command and its children have ended. Returns the status of the command.
-    pub(super) async fn run(&mut self, signals: &mut Signals) -> io::Result<ExitStatus> {
+    pub(crate) async fn run(&mut self, signals: &mut Signals) -> io::Result<ExitStatus> {
         let mut is_stopping = false;
         let status = loop {
             tokio::select! {
@@ -99,7 +99,7 @@ impl ProcessFamily {
     }
 
     /// Ends all processes: by SIGTERM, and after `grace` by SIGKILL. Returns whether all have ended.
-    pub(super) async fn stop(&mut self, grace: Duration) -> bool {
+    pub(crate) async fn stop(&mut self, grace: Duration) -> bool {
         let kill_at = Instant::now() + grace;
         if !self.has_got_sigterm && !grace.is_zero() {
             self.signal_all(Signal::TERM);
@@ -159,7 +159,7 @@ impl ProcessFamily {
 }
 
 impl Signals {
-    pub(super) fn listen() -> io::Result<Self> {
+    pub(crate) fn listen() -> io::Result<Self> {
         let all = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::ALARM];
         let numbers = all.into_iter().map(Signal::as_raw).filter(|number| !is_ignored(*number));
         let mut origins = SignalsInfo::<WithOrigin>::new(numbers)?;
@@ -175,7 +175,7 @@ impl Signals {
         Ok(Self(receiver))
     }
 
-    pub(super) async fn next(&mut self) -> ReceivedSignal {
+    pub(crate) async fn next(&mut self) -> ReceivedSignal {
         match self.0.recv().await {
             Some(received) => received,
             None => std::future::pending().await,
@@ -185,7 +185,7 @@ impl Signals {
 
 impl ReceivedSignal {
     /// Lets the signal have its usual effect, by which a shell knows that it must end its script.
-    pub(super) fn end_this_process(self) -> ! {
+    pub(crate) fn end_this_process(self) -> ! {
         let _ = signal_hook::low_level::emulate_default_handler(self.signal.as_raw());
         std::process::exit(128 + self.signal.as_raw())
     }

@@ -6,39 +6,39 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-pub(super) struct SingleProcess(Child);
+pub(crate) struct SingleProcess(Child);
 
-pub(super) struct ConsoleEvents;
+pub(crate) struct ConsoleEvents;
 
-pub(super) struct CtrlC;
+pub(crate) struct CtrlC;
 
 impl SingleProcess {
-    pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
+    pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
         command.spawn().map(Self)
     }
 
-    pub(super) async fn run(&mut self, _: &mut ConsoleEvents) -> io::Result<ExitStatus> {
+    pub(crate) async fn run(&mut self, _: &mut ConsoleEvents) -> io::Result<ExitStatus> {
         self.0.wait().await
     }
 
-    pub(super) async fn stop(&mut self, _: Duration) -> bool {
+    pub(crate) async fn stop(&mut self, _: Duration) -> bool {
         self.0.kill().await.is_ok()
     }
 }
 
 impl ConsoleEvents {
-    pub(super) fn listen() -> io::Result<Self> {
+    pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self)
     }
 
-    pub(super) async fn next(&mut self) -> CtrlC {
+    pub(crate) async fn next(&mut self) -> CtrlC {
         let _ = tokio::signal::ctrl_c().await;
         CtrlC
     }
 }
 
 impl CtrlC {
-    pub(super) fn end_this_process(self) -> ! {
+    pub(crate) fn end_this_process(self) -> ! {
         std::process::exit(130)
     }
 }

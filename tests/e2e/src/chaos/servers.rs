@@ -9,13 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
+use shoal::chaos::links::Links;
+use shoal::chaos::pipe::NodePipe;
+use shoal::chaos::storm::Fault;
 use shoal_client::url::ClusterUrl;
 use shoal_client::{Builder, Client};
+use shoal_server::faults::PeerFaults;
 use shoal_testkit::ports::Ports;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
-
-use super::links::Links;
 
 /// Some nodes of one cluster, named `node0` and so on.
 #[derive(Debug)]
@@ -23,14 +25,17 @@ pub(super) struct Servers {
     /// This field comes before the directory, because fields are dropped in this order: no node may write there
     /// while it is removed.
     processes: Vec<Child>,
+    pipes: Vec<NodePipe>,
+    /// The faults that are not healed yet, by node.
+    faults: Vec<(usize, Fault)>,
     /// The program of each node.
     programs: Vec<PathBuf>,
     directory: TempDir,
     _ports: Vec<Ports>,
-    /// The address of each node for clients.
+    /// The address of each node.
     addresses: Vec<SocketAddr>,
     /// The network between the nodes.
-    pub(super) links: Links,
+    links: Links,
     url: ClusterUrl,
     token: String,
 }
@@ -42,16 +47,15 @@ impl Servers {
         let ports: Vec<_> = (0..count.div_ceil(3)).map(|_| Ports::reserve()).collect();
         let ports_in_a_row = ports.iter().flat_map(|three| three.base..three.base + 3).take(count);
         let addresses: Vec<_> = ports_in_a_row.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
-        let links = Links::between(addresses.clone()).await.unwrap();
         fs::write(directory.path().join("secret"), "07".repeat(32)).unwrap();
         for node in 0..count {
-            fs::write(directory.path().join(format!("node{node}.toml")), config(node, &addresses, &links)).unwrap();
+            fs::write(directory.path().join(format!("node{node}.toml")), config(node, &addresses)).unwrap();
         }
         let info =
             command(program, &directory).args(["connect-info", "--config", "node0.toml"]).output().await.unwrap();
         let url: ClusterUrl = String::from_utf8(info.stdout).unwrap().trim().parse().unwrap();
         let url = ClusterUrl { addresses: addresses.iter().map(ToString::to_string).collect(), ..url };
-        let processes = (0..count).map(|node| spawn(program, &directory, node)).collect();
+        let (processes, pipes) = (0..count).map(|node| spawn(program, &directory, node, PeerFaults::new())).unzip();
         let programs = vec![program.to_owned(); count];
 
         let token = loop {
@@ -63,7 +67,8 @@ impl Servers {
             }
             println!("no token yet: {}", String::from_utf8_lossy(&done.stderr).trim());
         };
-        Self { directory, _ports: ports, addresses, links, processes, programs, url, token }
+        let (links, faults) = (Links::default(), Vec::new());
+        Self { directory, _ports: ports, addresses, links, faults, processes, pipes, programs, url, token }
     }
 
     /// Connects a client that can use all nodes.
@@ -87,31 +92,60 @@ impl Servers {
         program.clone_into(&mut self.programs[node]);
     }
 
-    /// Kills a node.
-    pub(super) async fn kill(&mut self, node: usize) {
-        self.processes[node].kill().await.unwrap();
+    /// Causes a fault, which lasts until `heal`.
+    pub(super) async fn inject(&mut self, node: usize, fault: Fault) {
+        match fault {
+            Fault::Kill => self.processes[node].kill().await.unwrap(),
+            Fault::Stop => self.stop(node).await,
+            Fault::Pause => self.signal(node, Signal::STOP),
+            Fault::Isolate | Fault::Deafen | Fault::Delay => {
+                self.links.inject(fault, self.addresses[node], &self.addresses)
+            }
+            Fault::Wipe => {
+                self.processes[node].kill().await.unwrap();
+                fs::remove_dir_all(self.directory.path().join(format!("node{node}"))).unwrap();
+                self.start_again(node);
+            }
+        }
+        self.faults.push((node, fault));
+        self.apply_links().await;
+    }
+
+    /// Ends all faults.
+    pub(super) async fn heal(&mut self) {
+        self.links.heal();
+        for (node, fault) in std::mem::take(&mut self.faults) {
+            match fault {
+                Fault::Kill | Fault::Stop => self.start_again(node),
+                Fault::Pause => self.signal(node, Signal::CONT),
+                Fault::Isolate | Fault::Deafen | Fault::Delay | Fault::Wipe => {}
+            }
+        }
+        self.apply_links().await;
+    }
+
+    async fn apply_links(&mut self) {
+        for (node, pipe) in self.pipes.iter_mut().enumerate() {
+            if !self.faults.contains(&(node, Fault::Pause)) {
+                pipe.set_faults(self.links.of(self.addresses[node])).await;
+            }
+        }
     }
 
     /// Stops a node as an operator does.
     pub(super) async fn stop(&mut self, node: usize) {
         self.signal(node, Signal::TERM);
-        // `wait` closes the standard input that it finds, and the node would take that for a second order to stop.
-        let _open = self.processes[node].stdin.take();
         assert!(self.processes[node].wait().await.unwrap().success());
     }
 
     /// Starts a node that has ended.
     pub(super) fn start_again(&mut self, node: usize) {
-        self.processes[node] = spawn(&self.programs[node], &self.directory, node);
-    }
-
-    /// Deletes the data of a node that does not run.
-    pub(super) fn wipe(&self, node: usize) {
-        fs::remove_dir_all(self.directory.path().join(format!("node{node}"))).unwrap();
+        let faults = self.links.of(self.addresses[node]);
+        (self.processes[node], self.pipes[node]) = spawn(&self.programs[node], &self.directory, node, faults);
     }
 
     /// Sends a signal to a node, for example to suspend it.
-    pub(super) fn signal(&self, node: usize, signal: Signal) {
+    fn signal(&self, node: usize, signal: Signal) {
         let pid = self.processes[node].id().expect("it was not waited for").cast_signed();
         kill_process(Pid::from_raw(pid).expect("no process has the id 0"), signal).unwrap();
     }
@@ -128,12 +162,12 @@ async fn connect(builder: Builder, url: &ClusterUrl) -> Client {
     builder.connect(&url).await.unwrap()
 }
 
-fn spawn(program: &Path, directory: &TempDir, node: usize) -> Child {
+fn spawn(program: &Path, directory: &TempDir, node: usize, faults: PeerFaults) -> (Child, NodePipe) {
     let log = File::options().create(true).append(true).open(directory.path().join(format!("node{node}.log"))).unwrap();
     let mut command = command(program, directory);
     // The nodes end with the test, even if the test is killed.
-    command.args(["server", "--until-stdin-closes", "--config", &format!("node{node}.toml")]).stdin(Stdio::piped());
-    command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
+    command.args(["server", "--config", &format!("node{node}.toml")]).stderr(log);
+    NodePipe::spawn(&mut command, faults).unwrap()
 }
 
 /// Creates a command of this `shoal` program that has no variables from the test's environment.
@@ -144,13 +178,12 @@ fn command(program: &Path, directory: &TempDir) -> Command {
 }
 
 /// Returns the configuration of a node: with small files, and with frequent anti-entropy.
-fn config(node: usize, addresses: &[SocketAddr], links: &Links) -> String {
+fn config(node: usize, addresses: &[SocketAddr]) -> String {
     let listen = addresses[node];
-    let relay = links.relays[node];
-    let seeds: Vec<_> = links.relays.iter().map(ToString::to_string).collect();
+    let seeds: Vec<_> = addresses.iter().map(ToString::to_string).collect();
     format!(
-        "data_dir = \"node{node}\"\nname = \"node{node}\"\nlisten = \"{listen}\"\nadvertise_client = [\"{listen}\"]\n\
-         advertise_peer = [\"{relay}\"]\nseeds = {seeds:?}\nexpect = {}\nsecret_file = \"secret\"\n[limits]\n\
+        "data_dir = \"node{node}\"\nname = \"node{node}\"\nlisten = \"{listen}\"\n\
+         seeds = {seeds:?}\nexpect = {}\nsecret_file = \"secret\"\n[limits]\n\
          wal_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\nanti_entropy_period_ms = 2000\n",
         addresses.len(),
     )

@@ -17,6 +17,7 @@ mod dev;
 mod disk;
 mod documents;
 mod examples;
+mod faults;
 mod fixtures;
 mod gc;
 mod groups;

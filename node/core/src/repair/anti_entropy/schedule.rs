@@ -127,6 +127,13 @@ impl Schedule {
         peer.failures_count = 0;
     }
 
+    /// Plans an exchange of all shared partitions with every peer for now.
+    pub(crate) fn hurry_all(&mut self, now: Instant) {
+        for (partition, node, _) in self.clean().collect::<Vec<_>>() {
+            self.hurry(now, node, [partition]);
+        }
+    }
+
     /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at will, by short deadlines. So
     /// the exchange waits for a multiple of the time that the last one has taken.
     pub(crate) fn suspect(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {

@@ -20,6 +20,7 @@ use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, yield_now};
 
 use super::fair_queue::{FairQueue, has_handshake, weight};
+use crate::quic::faults;
 
 /// Tokio, with fair sockets.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl Runtime for FairRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(FairSocket { socket: TokioRuntime.wrap_udp_socket(socket)?, intake: Mutex::default() }))
+        faults::wrap(Arc::new(FairSocket { socket: TokioRuntime.wrap_udp_socket(socket)?, intake: Mutex::default() }))
     }
 
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 
+use shoal_core::node::Input;
 use shoal_protocol::client::Status;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
@@ -24,6 +25,8 @@ pub(crate) enum Control {
     Status { reply_to: oneshot::Sender<Status> },
     /// Respond when the node serves data.
     AwaitServing { serves: oneshot::Sender<()> },
+    /// Compare all partitions with their other holders now.
+    AntiEntropy,
     /// Close the connections to these nodes and allow no new ones. All other nodes can connect again. For
     /// tests.
     Cut {
@@ -50,6 +53,7 @@ impl EventLoop<'_> {
             Control::Stop | Control::Renew(_) => {}
             Control::Status { reply_to } => _ = reply_to.send(self.status()),
             Control::AwaitServing { serves } => self.awaiting.push(serves),
+            Control::AntiEntropy => self.node.handle(Input::AntiEntropy),
             Control::Cut { nodes, done } => self.order(LoopOrder::Cut { nodes, done }),
         }
     }

@@ -87,6 +87,7 @@ fn an_order_needs_the_secret_the_right_host_and_a_page_of_this_machine() {
     }
     assert_eq!(order(&[&host, &secret, &page], r#"{"remove":"n1"}"#), 403);
     assert_eq!(order(&[&host, &secret], r#"{"remove":"n1"}"#), 403);
+    assert_eq!(order(&[&host, &secret], r#"{"inject":{"node":"n1","fault":"wipe","is_chaos":false}}"#), 403);
     assert!(runs(dev.pids()[0]));
 
     assert_eq!(order(&[&host, &secret, &page], stop), 200);
