@@ -32,6 +32,9 @@ pub async fn is_whole(probes: &[Client]) -> Result<(), String> {
                 return Err(format!("{} says that {} {lack}", viewer.name, other.name));
             }
         }
+        if viewer.under_replicated_partitions > 0 {
+            return Err(format!("{} says that partitions are under-replicated", viewer.name));
+        }
     }
     Ok(())
 }
