@@ -174,7 +174,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: n1 }
             exp_annotations:
-              summary: "n1 has set outdated files aside: save what only they have with `shoal store export`, then delete them"
+              summary: "n1 has set outdated or damaged files aside: save what only they have with `shoal store export`, then delete them"
               runbook: docs/runbooks/away-node.md
 
   - name: a quota is reported if it is exceeded for long, and not after one burst

@@ -126,7 +126,7 @@ groups:
         expr: shoal_set_aside_directories > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has set outdated files aside: save what only they have with `shoal store export`, then delete them"
+          summary: "{{ $labels.instance }} has set outdated or damaged files aside: save what only they have with `shoal store export`, then delete them"
           runbook: docs/runbooks/away-node.md
 
       - alert: ShoalIssuerUnreachable

@@ -1,11 +1,13 @@
 //! `shoal server`: runs one node in this process.
 
+mod aborts;
 pub(crate) mod supervisor;
 
 use std::io::Read;
 
 use shoal_server::config::ServerConfig;
-use shoal_server::{Server, ServerFailure, allow_all_open_files};
+use shoal_server::{Server, ServerFailure, StartError, allow_all_open_files};
+use shoal_storage::engine::OpenError;
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
@@ -14,7 +16,7 @@ use crate::connection::config::ConfigSource;
 use crate::dev::joining;
 use crate::terminal::build::DEBUG_WARNING;
 use crate::terminal::environment::unknown_variables;
-use crate::terminal::failure::{ENDED, Failure};
+use crate::terminal::failure::{DATA_DIR, ENDED, Failure, set_aside_hint};
 use crate::terminal::log::{LogFormat, begin};
 use crate::terminal::signals::{renewals, server_stops};
 
@@ -52,12 +54,16 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         );
     }
     allow_all_open_files();
+    aborts::exit_instead(config.data_dir.clone());
     let mut parent_gone = args.until_stdin_closes.then(stdin_closed);
     // Before the server starts, so that no signal is missed.
     let mut stop = server_stops()?;
     loop {
         match serve(config.clone(), &mut stop, &mut parent_gone).await? {
-            Err(ServerFailure::SetAside { is_refilled }) => Server::set_aside(&config, is_refilled)?,
+            Err(ServerFailure::SetAside) => {}
+            Err(error @ (ServerFailure::Damaged { .. } | ServerFailure::Outdated { .. })) => {
+                return Err(Failure::new(DATA_DIR, error).hint(set_aside_hint(&config.data_dir)));
+            }
             ended => return Ok(ended?),
         }
         config.from_snapshot = false;
@@ -73,7 +79,12 @@ async fn serve(
     let name = config.name.clone();
     let mut renewal = renewals()?;
     let (storage, page_cache_bytes_max) = (config.limits.node.storage, config.limits.disk.page_cache_bytes);
-    let server = Server::start(config).await?;
+    let server = Server::start(config).await.map_err(|error| {
+        if let StartError::Store { path, error: OpenError::Damaged { .. } } = &error {
+            return Failure::new(DATA_DIR, &error).hint(set_aside_hint(path));
+        }
+        Failure::from(error)
+    })?;
     let facts = server.facts();
     tracing::info!(name, address = %facts.local_address, cluster = %facts.cluster, ca = facts.ca_pin, "running");
     tracing::info!(

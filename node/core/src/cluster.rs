@@ -9,3 +9,4 @@ pub mod metadata;
 pub mod quotas;
 pub(crate) mod rebalancing;
 pub mod ring;
+pub mod set_aside;

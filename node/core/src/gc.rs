@@ -8,7 +8,7 @@
 //! - *close* the day before: all writes of the actors that ended with it are on their holders (`closing`);
 //! - *settle* that day: run anti-entropy on every partition with its other holders (`settling`);
 //! - move the *horizon* to a day that all members have settled in one *round* (`round`);
-//! - let the stores purge, or have their files set aside if they have missed that round (`outdated`).
+//! - let the stores purge, or have their files set aside if they have missed that round.
 //!
 //! Source: docs/design/tombstone-gc.md.
 //! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests only what is durable.
@@ -16,7 +16,6 @@
 mod closing;
 mod days;
 mod input;
-mod outdated;
 mod record;
 mod report;
 mod round;
@@ -32,7 +31,6 @@ use self::closing::Closing;
 pub(crate) use self::closing::is_closed_to;
 use self::days::Days;
 pub(crate) use self::input::{Effect, Input};
-use self::outdated::Outdated;
 use self::record::Record;
 pub use self::record::RecordError;
 use self::settling::Settling;
@@ -68,7 +66,7 @@ pub(crate) struct TombstoneGc {
     horizon: Day,
     /// Whether the stores are working on an `Effect::Purge`.
     is_sweeping: bool,
-    outdated: Option<Outdated>,
+    is_outdated: bool,
     next_at: Instant,
 }
 
@@ -88,7 +86,7 @@ impl TombstoneGc {
             settling,
             horizon,
             is_sweeping,
-            outdated: None,
+            is_outdated: false,
             next_at: Instant(0),
         })
     }
@@ -111,7 +109,6 @@ impl TombstoneGc {
                 true
             }
             Input::Equal { partition, with } => self.settling.exchanged(partition, with),
-            Input::Probed(node) => self.outdated.as_mut().is_some_and(|outdated| outdated.note_current(node)),
             Input::Lost(partitions) => {
                 self.record.lose(|partition| partitions.contains(partition));
                 self.interrupt(out);
@@ -134,7 +131,7 @@ impl TombstoneGc {
 
     /// Returns whether the stores may contain values whose tombstones the other nodes have purged. If so, no row may leave them.
     pub(crate) const fn is_outdated(&self) -> bool {
-        self.outdated.is_some()
+        self.is_outdated
     }
 
     /// Returns whether the stores are removing the tombstones of a new horizon.
@@ -155,7 +152,8 @@ impl TombstoneGc {
                 "this data directory has missed tombstone GC: the node stops serving, and sets its files aside once each \
                  partition has a complete replica; start the other nodes (docs/runbooks/away-node.md#an-outdated-data-directory)"
             );
-            self.outdated = Some(Outdated::default());
+            self.is_outdated = true;
+            out.push(Effect::SetAside);
         }
         if std::mem::replace(&mut self.horizon, horizon) != horizon {
             self.is_sweeping = false;
@@ -175,9 +173,7 @@ impl TombstoneGc {
         let mut news = view.stability().clone();
         self.days.advance(view, self.config, &mut self.record, &mut news);
         report::note_names(view, &mut news);
-        if let Some(outdated) = &mut self.outdated {
-            outdated.advance(view, out);
-        } else if view.own.is_complete {
+        if !self.is_outdated && view.own.is_complete {
             self.record.belongs_to(view.own.incarnation);
             self.purge(view, out);
             self.take_part(view, &mut news, out);
@@ -195,7 +191,7 @@ impl TombstoneGc {
 
         let calendar = view.metadata.calendar();
         let is_leaving = view.past_owners().any(|node| node == view.me);
-        let is_busy = self.is_outdated() || self.must_purge() || is_leaving || calendar.horizon < calendar.closed();
+        let is_busy = self.must_purge() || is_leaving || calendar.horizon < calendar.closed();
         let period = (Duration::from_millis(self.config.day_ms as u64) / CHECKS_PER_DAY_MIN).min(IDLE_PERIOD);
         self.next_at = view.now + if is_busy { period.min(BUSY_PERIOD) } else { period };
     }

@@ -40,6 +40,7 @@ mod report;
 mod requester;
 #[cfg(test)]
 mod rig;
+mod set_aside;
 mod sweeping;
 mod traced;
 mod work;
@@ -85,6 +86,7 @@ use shoal_storage::{CellId, Recovered, Store};
 
 use crate::cluster::metadata::{ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError};
 use crate::cluster::rebalancing::Rebalancing;
+use crate::cluster::set_aside::SetAside;
 use crate::repair::RepairInput;
 use crate::replica::{REFILLS_BLOB, RefillsError};
 
@@ -178,6 +180,8 @@ pub struct Node {
     directory_check: DirectoryCheck<PeerTag>,
     rebalancing: Rebalancing,
     tombstone_gc: TombstoneGc,
+    /// Set once the data directory is outdated or damaged.
+    set_aside: Option<SetAside>,
     decommission: Decommission,
     gatherings: Gatherings<ClientTag>,
     routing: Routing,
@@ -258,6 +262,7 @@ impl Node {
             directory_check,
             rebalancing: Rebalancing::default(),
             tombstone_gc,
+            set_aside: None,
             decommission: Decommission::default(),
             gatherings: Gatherings::new(),
             routing: Routing::default(),
@@ -396,6 +401,7 @@ impl Node {
             self.handoff_deadline(),
             self.directory_check.next_deadline(),
             Some(self.tombstone_gc.next_deadline()),
+            self.set_aside.as_ref().and_then(SetAside::next_deadline),
             self.decommission.next_deadline(),
             self.gatherings.next_deadline(),
         ];
@@ -428,6 +434,7 @@ impl Node {
             self.follow_clocks(now.instant);
             self.run_gc(now, crate::gc::Input::Changed, out);
         }
+        self.advance_set_aside(now.instant, out);
         self.advance_lookups(now, out);
         self.advance_quotas(now.instant, out);
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {

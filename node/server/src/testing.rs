@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::Path;
 use std::time::Duration;
 
 use shoal_client::Client;
@@ -274,19 +275,40 @@ impl Cluster {
     }
 
     /// Waits until every running node serves, and reaches exactly those running nodes that it is not cut off
-    /// from.
+    /// from. Restarts the nodes that end to set their files aside, as `shoal server` does.
     ///
     /// # Errors
-    /// `ClusterError::NotSettled` after 30 s.
-    pub async fn settled(&self) -> Result<(), ClusterError> {
+    /// `ClusterError::NotSettled` after 30 s; `ClusterError::Ended` if a node has ended for another reason.
+    pub async fn settled(&mut self) -> Result<(), ClusterError> {
         let until = Instant::now() + SETTLED_WITHIN;
         loop {
+            self.restart_ended().await?;
             match self.unsettled().await {
                 None => return Ok(()),
                 Some(reason) if Instant::now() >= until => return Err(ClusterError::NotSettled { reason }),
                 Some(_) => sleep(LOOK_EVERY).await,
             }
         }
+    }
+
+    async fn restart_ended(&mut self) -> Result<(), ClusterError> {
+        for index in 0..self.nodes.len() {
+            let Some(running) = self.running(index) else { continue };
+            let has_ended = running.status().await.is_none();
+            let Some(running) = self.nodes[index].running.take_if(|_| has_ended) else { continue };
+            match running.ended().await {
+                Ok(()) => self.hold_port(index),
+                Err(ServerFailure::SetAside) => self.restart(index).await?,
+                Err(error) => return Err(ClusterError::Ended { index, error }),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the data directory of a node.
+    #[must_use]
+    pub fn data_dir(&self, index: usize) -> &Path {
+        &self.nodes[index].config.data_dir
     }
 
     /// Returns what the cluster still waits for; `None` if it is settled.

@@ -10,11 +10,11 @@ use shoal_server::StartError;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellPlace;
 use shoal_storage::engine::cells::{directory, directory_name};
-use shoal_storage::engine::inspect::{FileSize, IdentityReport, Inspection, StoppedStore, Verification};
+use shoal_storage::engine::inspect::{FileSize, IdentityReport, Inspection, StoppedStore, Verification, cell_place};
 use shoal_storage::engine::wal::{SegmentInfo, SegmentState};
-use shoal_storage::engine::{OpenError, WalMode};
+use shoal_storage::engine::{META_FILE, OpenError, WalMode, set_aside};
 
-use crate::terminal::failure::{DAMAGED, Failure};
+use crate::terminal::failure::{DAMAGED, DATA_DIR, Failure};
 use crate::terminal::output::{Output, plural, plural_as};
 use crate::terminal::progress;
 
@@ -27,6 +27,8 @@ pub(crate) enum Command {
     Verify(Args),
     /// Print the records of a keyspace for `shoal import`, also from files that a running node has set aside.
     Export(export::ExportArgs),
+    /// Move the files of all stores into `set-aside-N`, so that the node starts empty and catches up.
+    SetAside(Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -37,7 +39,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
     let data_dir = match &command {
-        Command::Inspect(args) | Command::Verify(args) => &args.data_dir,
+        Command::Inspect(args) | Command::Verify(args) | Command::SetAside(args) => &args.data_dir,
         Command::Export(args) => &args.data_dir,
     };
     let refused = |error| Failure::from(StartError::Store { path: data_dir.clone(), error });
@@ -45,18 +47,41 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
         return Err(Failure::file(data_dir, &std::io::ErrorKind::NotFound.into()));
     }
     let home = DirectoryDisk::open(data_dir).map_err(refused)?;
-    let disks = disks(&home, data_dir).map_err(refused)?;
+    let stores = || disks(&home, data_dir).map_err(refused);
     match &command {
-        Command::Inspect(_) => inspect(&disks, out, refused),
-        Command::Verify(_) => verify(&disks, out, refused),
-        Command::Export(args) => export::run(args, &disks, out, refused),
+        Command::Inspect(_) => inspect(&stores()?, out, refused),
+        Command::Verify(_) => verify(&stores()?, out, refused),
+        Command::Export(args) => export::run(args, &stores()?, out, refused),
+        Command::SetAside(_) => {
+            if !data_dir.join(META_FILE).exists() || cell_place(&home).is_ok_and(|place| !place.cell.is_home()) {
+                let failure = Failure::new(DATA_DIR, format!("{} is not a whole data directory", data_dir.display()));
+                return Err(failure.hint("mount its disk, or start the node with an empty directory"));
+            }
+            let moved = move_aside(&home).map_err(refused)?;
+            let directory = data_dir.join(moved).display().to_string();
+            if out.is_json() { out.document(&json!({ "directory": directory })) } else { out.line(directory) }
+        }
     }
+}
+
+/// Sets the files of all stores aside, and returns the name of their directory.
+fn move_aside(home: &DirectoryDisk) -> Result<String, OpenError> {
+    let failed = |error: std::io::Error| OpenError::Disk(error.into());
+    let earlier = set_aside::numbers(home).map_err(failed)?;
+    // The node may have begun a move itself.
+    set_aside::finish(home).map_err(failed)?;
+    if set_aside::numbers(home).map_err(failed)? == earlier {
+        set_aside::begin(home, None)?;
+        set_aside::finish(home).map_err(failed)?;
+    }
+    let new = set_aside::numbers(home).map_err(failed)?.into_iter().find(|number| !earlier.contains(number));
+    Ok(new.map(set_aside::name).unwrap_or_default())
 }
 
 /// Returns the directory of each store. If `home` is not the home store's directory but another store's, returns
 /// only that.
 fn disks(home: &DirectoryDisk, path: &Path) -> Result<Vec<DirectoryDisk>, OpenError> {
-    let CellPlace { cell, count } = StoppedStore::open(home)?.identity.place;
+    let CellPlace { cell, count } = cell_place(home)?;
     if !cell.is_home() {
         return Ok(vec![home.clone()]);
     }
@@ -183,8 +208,13 @@ const fn state(state: SegmentState) -> &'static str {
 
 /// Checks every store.
 fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError) -> Failure) -> Result<(), Failure> {
-    let mut found = Vec::new();
+    let (mut found, mut damaged_file) = (Vec::new(), None);
     for disk in disks {
+        let pages = match StoppedStore::check_pages(disk) {
+            Ok(()) => None,
+            Err(error @ OpenError::Damaged { .. }) => Some(error),
+            Err(error) => return Err(refused(error)),
+        };
         let store = StoppedStore::open(disk).map_err(&refused)?;
         let bar = progress::count();
         let verified = store.verify(&mut |_, partitions_count| {
@@ -192,10 +222,16 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
             bar.inc(1);
         });
         bar.finish_and_clear();
-        found.push((store.identity, verified.map_err(&refused)?));
+        let identity = store.identity;
+        if let Some(error) = pages {
+            damaged_file.get_or_insert_with(|| format!("store {}: {error}", identity.place));
+            // redb commits when it closes a file, and can abort on a damaged one.
+            std::mem::forget(store);
+        }
+        found.push((identity, verified.map_err(&refused)?));
     }
 
-    let first_damage = found.iter().find_map(|(identity, found)| first_damage(identity, found));
+    let first_damage = found.iter().find_map(|(identity, found)| first_damage(identity, found)).or(damaged_file);
     if out.is_json() {
         out.document(&json!({
             "stores": found.iter().map(|(_, found)| verdict(found)).collect::<Vec<_>>(),
@@ -209,9 +245,8 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
 
     match first_damage {
         None => Ok(()),
-        Some(damage) => Err(Failure::new(DAMAGED, damage).hint(
-            "a node that starts with this data reports the damage and fetches the affected rows from other replicas",
-        )),
+        Some(damage) => Err(Failure::new(DAMAGED, damage)
+            .hint("a node repairs this from other replicas when it meets the damage (docs/runbooks/damaged-disk.md)")),
     }
 }
 

@@ -213,6 +213,15 @@ impl From<ServerFailure> for Failure {
     }
 }
 
+/// Returns the remedy for a data directory that its node cannot replace by itself.
+pub(crate) fn set_aside_hint(data_dir: &Path) -> String {
+    format!(
+        "to go on without these files, run `shoal store set-aside {}` and start the node \
+         (docs/runbooks/damaged-disk.md#a-damaged-file)",
+        data_dir.display()
+    )
+}
+
 const MAKE_ROOM: &str = "delete data or raise the limit with `shoal quota set`, then run the command again";
 
 /// The arguments are invalid or do not fit together.

@@ -299,7 +299,7 @@ pub enum StoreDone {
     /// The blob is durable.
     Persisted { persist_id: PersistId },
     /// The engine failed. Unfinished work may or may not be on disk. No other completion follows before
-    /// `Reopened`.
+    /// `Reopened`, or a second failure that is `Unusable`.
     Failed(StoreFailure),
     /// The engine was opened again, with the state on disk.
     Reopened(Box<Recovered>),
@@ -466,6 +466,9 @@ pub enum StoreFailure {
     /// The storage library panicked, as it does on some damaged pages.
     #[error("the storage library panicked: {reason}")]
     Panicked { reason: String },
+    /// A file in the store's directory is damaged for good, so the store is not opened again.
+    #[error("`{file}` is damaged: {reason}")]
+    Unusable { file: String, reason: String },
 }
 
 /// The state that was found on disk when a store was opened.

@@ -10,6 +10,7 @@
 //! done.
 
 pub mod cells;
+pub mod damage;
 mod disk;
 mod doubts;
 mod free_space;
@@ -91,9 +92,11 @@ fn failed_in(done: &[StoreDone]) -> bool {
 
 /// Runs redb code. It panics on some damaged pages; a panic becomes a failure.
 fn guarded<T>(work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
+    let outer = damage::HAS_PANICKED.replace(Some(false));
     // A panic can leave only the database in an inconsistent state, and that is closed and never used again.
-    catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|panic| Err(StoreFailure::Panicked { reason: message(&*panic) }))
+    let caught = catch_unwind(AssertUnwindSafe(work));
+    damage::HAS_PANICKED.set(outer);
+    caught.unwrap_or_else(|panic| Err(StoreFailure::Panicked { reason: message(&*panic) }))
 }
 
 fn message(panic: &(dyn Any + Send)) -> String {

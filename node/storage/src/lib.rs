@@ -129,6 +129,8 @@ pub struct Store {
     cuts: Cuts,
     free_space: DiskSpace,
     set_aside: Vec<u8>,
+    /// How often the engine has failed with `Damaged`.
+    damaged_count: u32,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
     persists_count: u64,
@@ -172,6 +174,7 @@ impl Store {
             cuts: Cuts::default(),
             free_space: DiskSpace::default(),
             set_aside: Vec::new(),
+            damaged_count: 0,
             written: WriteVolume::default(),
             persists_count: 0,
             ingests_count: 0,
@@ -350,7 +353,8 @@ impl Store {
     /// Handles a completion from the engine.
     pub fn handle(&mut self, done: StoreDone, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         self.shrink_cache();
-        if !self.progress.serving && !matches!(done, StoreDone::Reopened(_)) {
+        let is_of_reopening = matches!(done, StoreDone::Reopened(_) | StoreDone::Failed(StoreFailure::Unusable { .. }));
+        if !self.progress.serving && !is_of_reopening {
             // A late completion of a failed engine. Reopening finds out what it did.
             return;
         }
@@ -458,14 +462,24 @@ impl Store {
         events.extend(self.scans.release(synced).into_iter().map(|(id, page)| StoreEvent::Scanned { id, page }));
     }
 
-    fn fail(&mut self, failure: StoreFailure, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    fn fail(&mut self, mut failure: StoreFailure, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         self.progress.serving = false;
         self.loads.clear();
         self.scans.clear();
         self.feeds.clear();
         self.watches.clear();
         self.cuts = Cuts::default();
-        out.push(StoreEffect::Reopen);
+
+        // A damaged page that redb has written again passes its check. Panics do not count, because bugs cause them, too.
+        if let StoreFailure::Damaged { reason } = &failure {
+            self.damaged_count += 1;
+            if self.damaged_count >= DAMAGED_COUNT_MAX {
+                failure = StoreFailure::Unusable { file: "rows*.redb".into(), reason: reason.clone() };
+            }
+        }
+        if !matches!(failure, StoreFailure::Unusable { .. }) {
+            out.push(StoreEffect::Reopen);
+        }
         events.push(StoreEvent::Failed(failure));
     }
 
@@ -496,3 +510,6 @@ impl Store {
         out.extend(self.leases.wanted().map(|leases| StoreEffect::Wal(WalEffect::Lease(leases))));
     }
 }
+
+/// Failures by damage after which a store gives up, although its files still open. Guess.
+const DAMAGED_COUNT_MAX: u32 = 3;

@@ -67,6 +67,8 @@ pub enum Rule {
     AllMembersSettle,
     /// A data directory that has missed a horizon shows no row, and is set aside.
     OutdatedIsSetAside,
+    /// Damaged files stay in place until enough other holders are complete to catch up from.
+    DamageAwaitsHolders,
     /// A row stays until the actors that have removed its content have ended.
     RemoversEnd,
     /// A write is refused if it has a floor on a day that is not over for its replica.

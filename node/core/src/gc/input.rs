@@ -19,8 +19,6 @@ pub(crate) enum Input {
     StoreReopened { cell: CellId },
     /// An anti-entropy exchange has made a partition equal here and at a peer.
     Equal { partition: Partition, with: NodeId },
-    /// A node has served a `Probe`.
-    Probed(NodeId),
     /// These partitions have lost rows, or are given away.
     Lost(BTreeSet<Partition>),
     /// The last `Persist` is durable.
@@ -45,8 +43,6 @@ pub(crate) enum Effect {
     Purge(Day, BTreeSet<Partition>),
     /// Let the stores flush. That ends the work of the last `Purge`.
     Flush,
-    /// Send a node a request of repair under the present horizon. Result: `Probed`, unless it is refused.
-    Probe(NodeId),
-    /// See `node::Effect::SetAside`.
-    SetAside { is_refilled: bool },
+    /// The directory is outdated: set its files aside (`cluster::set_aside`).
+    SetAside,
 }

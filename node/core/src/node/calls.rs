@@ -35,8 +35,8 @@ pub(super) enum Owner {
     Proposer,
     /// Storage quotas. A request has the number of its round.
     Quotas,
-    /// The probes of an outdated node, which are repeated.
-    Gc,
+    /// The probes of an outdated or damaged node, which are repeated.
+    SetAside,
 }
 
 /// The id of a request to another node.
@@ -106,7 +106,7 @@ impl Node {
                 self.run_operator(now, report::Input::Response { from, number, response: received.response }, out)
             }
             Owner::Quotas => self.on_usage_response(now.instant, from, number, &received.response),
-            Owner::Gc => self.on_probe_response(now, &received, out),
+            Owner::SetAside => self.on_probe_response(now.instant, &received, out),
             Owner::Handoff => self.on_handoff_response(now, received, out),
             // The workers take the responses for their coordinators and proposers.
             Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
@@ -132,7 +132,11 @@ impl Node {
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
                 // The directory check was told above, and the response to a drain is ignored. Quotas look at their next tick.
-                Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain | Owner::Quotas | Owner::Gc => {}
+                Owner::DuplicateClaims
+                | Owner::DuplicateConnections
+                | Owner::Drain
+                | Owner::Quotas
+                | Owner::SetAside => {}
             }
         }
     }
@@ -150,7 +154,7 @@ const OWNERS: [Owner; 13] = [
     Owner::Coordinator,
     Owner::Proposer,
     Owner::Drain,
-    Owner::Gc,
+    Owner::SetAside,
     Owner::Quotas,
     Owner::Handoff,
 ];

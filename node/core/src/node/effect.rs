@@ -10,6 +10,7 @@ use shoal_storage::{CellId, StoreEffect};
 use super::{ConnectionId, LinkId, Parcel, Traced};
 use crate::admission::Reservation;
 use crate::cluster::issuers::KeyFetch;
+use crate::cluster::set_aside::Ending;
 
 /// Work for the host.
 #[derive(Debug)]
@@ -55,11 +56,8 @@ pub enum Effect {
     /// End the connections of all clients. They date their writes by the time of their welcome, and this node's time
     /// has jumped since.
     TimeJumped,
-    /// End this node at once, set the files of its stores aside (`shoal_storage::engine::set_aside`), and start it again.
-    SetAside {
-        /// Whether the node holds partitions, so that its disk needs room for a second copy.
-        is_refilled: bool,
-    },
+    /// End this node at once, because its files must not be used any more.
+    End(Ending),
     /// Fetch the keys of an issuer. The outcome comes back as `Input::IssuerKeys`.
     FetchIssuerKeys(KeyFetch),
     /// News of a request to a replica. Only nodes that are traced report it.

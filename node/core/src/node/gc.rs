@@ -2,18 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse};
-use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Instant, Now};
-use shoal_storage::engine::cells::directory_name;
-use shoal_storage::engine::set_aside;
-use shoal_storage::{CellId, PersistId, Store, StoreEffect};
+use shoal_storage::{PersistId, Store, StoreEffect};
 
-use super::calls::{Owner, ReceivedResponse};
 use super::cluster::ClusterState;
 use super::rebalancing::ListedFor;
 use super::work::StepContext;
@@ -60,13 +54,7 @@ impl Node {
                 self.each_store(cx, |store, effects| store.purge(horizon, Arc::clone(&partitions), effects));
             }
             gc::Effect::Flush => self.each_store(cx, Store::set_barrier),
-            gc::Effect::Probe(to) => {
-                let call =
-                    PeerCall::new(PROBE_TIMEOUT, None, PeerRequest::Repair(RepairRequest::Sizes { flushes: false }));
-                let call = PeerCall { horizon: self.cluster.metadata.calendar().horizon, ..call };
-                cx.out.push(Effect::Call { to, request: self.routing.calls.fresh(Owner::Gc), call });
-            }
-            gc::Effect::SetAside { is_refilled } => cx.out.push(Effect::SetAside { is_refilled }),
+            gc::Effect::SetAside => _ = self.set_aside.get_or_insert_default(),
         }
     }
 
@@ -76,12 +64,6 @@ impl Node {
         let filled = sizes.iter().filter(|(_, size)| size.keys > 0).map(|(partition, _)| *partition);
         self.notify_rebalancing(cx, rebalancing::Input::Listed(filled.collect()));
         self.notify_gc(cx, gc::Input::Changed);
-    }
-
-    pub(super) fn on_probe_response(&mut self, now: Now, received: &ReceivedResponse, out: &mut Vec<Effect>) {
-        if matches!(received.response, PeerResponse::Repair(_)) {
-            self.run_gc(now, gc::Input::Probed(received.from), out);
-        }
     }
 
     /// Handles a blob that has become durable, if it is the record.
@@ -97,19 +79,6 @@ impl Node {
 
     pub(super) fn missing_sources(&self, now: Instant) -> BTreeSet<(NodeId, NodeId)> {
         view_of(self.config.node, &self.cluster, now, self.own_stores()).missing_sources()
-    }
-
-    /// Returns the paths of the directories with files that were set aside.
-    pub(super) fn set_aside_paths(&self) -> Vec<String> {
-        let path = |cell: CellId, number: u8| {
-            let inner = if cell.is_home() { String::new() } else { directory_name(cell) + "/" };
-            format!("{}/{inner}{}", self.config.data_dir, set_aside::name(number))
-        };
-        let mut paths = Vec::new();
-        for (cell, replica) in self.cells.iter() {
-            paths.extend(replica.store().set_aside().iter().map(|number| path(cell, *number)));
-        }
-        paths
     }
 
     fn each_store(&mut self, cx: &mut StepContext<'_>, run: impl Fn(&mut Store, &mut Vec<StoreEffect>)) {
@@ -154,7 +123,5 @@ fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness
     }
 }
 
-/// Time for the response to a probe, which reads one row of each partition.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of the blob that holds the record of tombstone GC.
 pub(super) const GC_BLOB: &str = "gc";

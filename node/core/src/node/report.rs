@@ -122,6 +122,7 @@ impl Node {
             presence: self.presence(),
             is_outdated: self.tombstone_gc.is_outdated(),
             set_aside: self.set_aside_paths(),
+            damage_warning: self.damage_warning(),
         }
     }
 

@@ -123,7 +123,7 @@ impl Rig {
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }
                 | Effect::TimeJumped
-                | Effect::SetAside { .. }
+                | Effect::End(_)
                 | Effect::FetchIssuerKeys(_)
                 | Effect::Traced(_)
                 | Effect::Store { .. } => {}

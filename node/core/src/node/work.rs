@@ -171,11 +171,7 @@ impl Node {
                 self.record_persisted(cx, persist_id);
             }
             ReplicaEffect::Failed(failure) => {
-                let store = self.place(cell);
-                tracing::error!(
-                    %store, %failure,
-                    "storage failed: this store refuses requests until it is reopened; check the disk"
-                );
+                self.note_failure(cx.now.instant, cell, &failure, cx.out);
                 let me = self.config.node;
                 if !self.cells.any_serves() {
                     self.cluster.peers.alive.remove(&me);

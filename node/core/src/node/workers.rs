@@ -109,7 +109,7 @@ impl Node {
             Effect::Gossip { .. }
             | Effect::Learn { .. }
             | Effect::TimeJumped
-            | Effect::SetAside { .. }
+            | Effect::End(_)
             | Effect::FetchIssuerKeys(_) => WorkerId::FIRST,
         };
         Addressed::Effect(to, effect)

@@ -54,6 +54,7 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns the warnings that the status of every other node repeats.
     fn shared_warnings(&self, now: Instant, audience: Audience) -> Vec<String> {
         let mut warnings = Vec::from_iter(set_aside_warning(self.view.own.name, &self.view.state.set_aside));
+        warnings.extend(self.view.state.damage_warning.clone());
         warnings.extend(self.stall_warnings(now));
         warnings.extend(self.health.issuers.warnings(self.view.own.name, self.health.wall));
         warnings.extend(self.collection_warnings(audience));
@@ -73,6 +74,9 @@ impl<T: Copy> ReportView<'_, T> {
 
     fn serving(&self) -> Result<(), String> {
         let StoreMetrics { failed_count, stalled_count, count, .. } = self.stores;
+        if let Some(warning) = &self.view.state.damage_warning {
+            return Err(format!("storage failed: {warning}"));
+        }
         if failed_count > 0 {
             return Err(format!(
                 "storage failed and is being reopened ({failed_count} of {count} stores); see the node's log"
@@ -223,7 +227,7 @@ impl<T: Copy> ReportView<'_, T> {
 fn set_aside_warning(name: &str, paths: &[String]) -> Option<String> {
     (!paths.is_empty()).then(|| {
         format!(
-            "{name} has set outdated files aside in {}: save the writes that only they have with `shoal store export`, \
+            "{name} has set outdated or damaged files aside in {}: save the writes that only they have with `shoal store export`, \
              then delete them (docs/runbooks/away-node.md#files-that-were-set-aside)",
             paths.join(" and ")
         )

@@ -62,6 +62,8 @@ pub(crate) struct OwnState {
     pub(crate) is_outdated: bool,
     /// The directories with files that were set aside.
     pub(crate) set_aside: Vec<String>,
+    /// Names the file of an unusable store, and the remedy.
+    pub(crate) damage_warning: Option<String>,
 }
 
 /// The sources of this node's status and metrics. `T` is the coordinator's name for a request.

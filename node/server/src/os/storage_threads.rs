@@ -7,7 +7,7 @@
 //! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
 //! (`pressure`). There are never more results than work.
 //! After a failure the store requests `Reopen`. The WAL thread then closes all files and tries to open them
-//! again, with delays that grow from 1 s to 30 s.
+//! again, with delays that grow from 1 s to 30 s, until they open or prove to be damaged.
 
 mod inbox;
 
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use shoal_storage::engine::{
-    Disk, Doubt, Engine, IoThread, OpenError, OpenOptions, ReadThread, Rest, RowsThread, WalThread,
+    Disk, Doubt, Engine, IoThread, OpenError, OpenOptions, ReadThread, Rest, RowsThread, WalThread, damage,
 };
 use shoal_storage::{CellId, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect};
 use tokio::sync::mpsc::UnboundedSender;
@@ -53,6 +53,8 @@ pub struct StorageThreads {
     inboxes: Arc<Inboxes>,
     threads: Vec<JoinHandle<()>>,
     added: Added,
+    /// Keeps the channel of a store without threads open.
+    _done: Option<Completions>,
 }
 
 /// Work for the next `submit`, by thread. Empty after each `submit`.
@@ -151,7 +153,19 @@ impl StorageThreads {
         let name = |io_thread: &str| format!("shoal-{io_thread}-{}", options.place.cell.0);
         let threads =
             vec![spawn(name("wal"), move || for_wal.run_wal()), spawn(name("rows"), move || for_rows.run_rows())];
-        Ok((Self { inboxes, threads, added: Added::default() }, recovered))
+        Ok((Self { inboxes, threads, added: Added::default(), _done: None }, recovered))
+    }
+
+    /// Reports the failure of a store that stays closed. Its work is never performed.
+    pub(crate) fn closed(cell: CellId, failure: StoreFailure, done: Completions) -> Self {
+        // Without a receiver, the node has ended.
+        let _ = done.send((cell, vec![StoreDone::Failed(failure)]));
+        Self {
+            inboxes: Arc::new(Inboxes::new(cell, 0)),
+            threads: Vec::new(),
+            added: Added::default(),
+            _done: Some(done),
+        }
     }
 
     /// Adds an effect, to be submitted by the next `submit`.
@@ -277,7 +291,7 @@ impl<D: Disk> ThreadState<D> {
         done.is_empty() || self.send_results(done)
     }
 
-    /// Opens the files again. Returns `false` if the threads are stopped before that succeeds.
+    /// Opens the files again, or reports that they are unusable. Returns `false` if the threads are stopped before that.
     fn reopen(self: &Arc<Self>) -> bool {
         let mut wal = locked(&self.wal);
         let mut rows = locked(&self.rows);
@@ -299,6 +313,9 @@ impl<D: Disk> ThreadState<D> {
                 }
                 Err(error) => {
                     tracing::error!(store = %self.options.place, %error, "cannot reopen storage; check the disk");
+                    if let Some(failure) = damage::give_up(&self.disk, &error) {
+                        return self.send_results(vec![StoreDone::Failed(failure)]);
+                    }
                     if let OpenError::Disk(failure) = &error {
                         self.doubt(failure);
                     }
@@ -378,7 +395,7 @@ mod tests {
     #[test]
     fn background_reads_do_not_use_the_readers_of_clients() {
         let inboxes = Arc::new(Inboxes::new(CellId::HOME, 0));
-        let mut threads = StorageThreads { inboxes, threads: Vec::new(), added: Added::default() };
+        let mut threads = StorageThreads { inboxes, threads: Vec::new(), added: Added::default(), _done: None };
         threads.add(StoreEffect::Reads(ReadEffect::Partitions));
         threads.add(StoreEffect::Reads(ReadEffect::Load { keys: Vec::new() }));
         assert!(matches!(threads.added.reads[..], [ReadEffect::Load { .. }]));

@@ -33,6 +33,7 @@ use self::orders::next_control;
 pub(crate) use self::shutdown::StopStage;
 pub(crate) use self::token_checks::TokenChecks;
 use shoal_core::admission::Reservation;
+use shoal_core::cluster::set_aside::Ending;
 use shoal_core::node::{ConnectionId, Effect, Input, Parcel, WorkerId};
 use shoal_storage::{CellId, StoreDone};
 
@@ -87,14 +88,14 @@ pub(crate) struct EventLoop<'n> {
 }
 
 /// The reason for which a loop has ended, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LoopEnd {
     /// A graceful stop is complete.
     Stopped,
     /// The `RunningServer` was dropped, or another loop has failed. Open work was not finished.
     Abandoned,
-    /// See `Effect::SetAside`.
-    SetAside { is_refilled: bool },
+    /// See `Effect::End`.
+    Ended(Ending),
     /// The storage threads are gone.
     StorageGone,
 }
@@ -435,8 +436,8 @@ impl EventLoop<'_> {
                 self.connections.drop_peer_call(link, request);
             }
             Effect::TimeJumped => self.order(LoopOrder::DismissClients),
-            Effect::SetAside { is_refilled } => {
-                self.end = LoopEnd::SetAside { is_refilled };
+            Effect::End(ending) => {
+                self.end = LoopEnd::Ended(ending);
                 self.order(LoopOrder::Abandon);
             }
             Effect::FetchIssuerKeys(fetch) => self.fetch_issuer_keys(fetch),

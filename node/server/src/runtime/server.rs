@@ -9,9 +9,10 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
+use shoal_core::cluster::set_aside::Ending;
 use shoal_core::node::StoredError;
 use shoal_protocol::client::Status;
 use shoal_protocol::id::{ClusterId, NodeId};
@@ -35,7 +36,7 @@ pub struct RunningServer {
     facts: Facts,
     renewal: Renewal,
     control: mpsc::Sender<Control>,
-    ended: oneshot::Receiver<LoopEnd>,
+    ended: oneshot::Receiver<Result<(), ServerFailure>>,
     thread: JoinHandle<()>,
 }
 
@@ -81,15 +82,21 @@ pub enum StartError {
 }
 
 /// The node has ended without having been stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerFailure {
     /// Its storage threads have ended.
     #[error("the storage threads have ended; see the log, and restart the node")]
     Storage,
-    /// Its files must not be used any more. Call `Server::set_aside`, and start it again.
-    #[error("the files of the data directory must be set aside")]
-    SetAside { is_refilled: bool },
+    /// Its files are outdated or damaged. Start it again: it then sets them aside, and catches up.
+    #[error("the node must be started again, to set its files aside")]
+    SetAside,
+    /// Its files are damaged, and stay in place until an operator acts.
+    #[error("{file} is damaged, and the node cannot refill itself: {reason}")]
+    Damaged { file: String, reason: String },
+    /// Its files are outdated, and could not be set aside.
+    #[error("the data directory is outdated: {reason}")]
+    Outdated { reason: String },
     /// The program has a bug; the message is on stderr.
     #[error("the node has panicked; restart it, and please report this bug")]
     Panicked,
@@ -106,17 +113,6 @@ impl Server {
         Self::start_on(config, sockets).await
     }
 
-    /// Lets the next start set the files of a node aside, after `ServerFailure::SetAside`.
-    ///
-    /// # Errors
-    /// `StartError::Store`, as when the disk has no room for a second copy.
-    pub fn set_aside(config: &ServerConfig, is_refilled: bool) -> Result<(), StartError> {
-        let reserve_bytes = is_refilled.then_some(config.limits.disk.reserve_bytes as u64);
-        DirectoryDisk::open(&config.data_dir)
-            .and_then(|disk| set_aside::begin(&disk, reserve_bytes))
-            .map_err(|error| StartError::Store { path: config.data_dir.clone(), error })
-    }
-
     /// Starts a node on sockets that are already bound.
     pub async fn start_on(config: ServerConfig, sockets: Sockets) -> Result<RunningServer, StartError> {
         let (control, controls) = mpsc::channel(CONTROLS_COUNT_MAX);
@@ -125,9 +121,10 @@ impl Server {
         let thread = std::thread::Builder::new()
             .name(format!("shoal {}", config.name))
             .spawn(move || {
+                let (data_dir, reserve_bytes) = (config.data_dir.clone(), config.limits.disk.reserve_bytes as u64);
                 if let Some(how) = loops::run(config, sockets, controls, started) {
                     // After a drop, no receiver waits for this message.
-                    let _ = end.send(how);
+                    let _ = end.send(conclude(how, &data_dir, reserve_bytes));
                 }
             })
             .map_err(system)?;
@@ -162,12 +159,7 @@ impl RunningServer {
     /// # Errors
     /// The node has ended without having been stopped.
     pub async fn ended(self) -> Result<(), ServerFailure> {
-        match self.ended.await {
-            Ok(LoopEnd::Stopped | LoopEnd::Abandoned) => Ok(()),
-            Ok(LoopEnd::StorageGone) => Err(ServerFailure::Storage),
-            Ok(LoopEnd::SetAside { is_refilled }) => Err(ServerFailure::SetAside { is_refilled }),
-            Err(_) => Err(ServerFailure::Panicked),
-        }
+        self.ended.await.unwrap_or(Err(ServerFailure::Panicked))
     }
 
     /// Stops gracefully: refuses new requests, responds to the open ones, says goodbye to all connections, and
@@ -242,6 +234,32 @@ impl Stopper {
         };
         is_requested && is_serving.await.is_ok()
     }
+}
+
+/// Returns how a node has ended. If it has asked for that, lets its next start set the files aside.
+fn conclude(end: LoopEnd, data_dir: &Path, reserve_bytes: u64) -> Result<(), ServerFailure> {
+    Err(match end {
+        LoopEnd::Stopped | LoopEnd::Abandoned => return Ok(()),
+        LoopEnd::StorageGone => ServerFailure::Storage,
+        LoopEnd::Ended(Ending::OnlyCopy { damaged }) => {
+            ServerFailure::Damaged { file: damaged, reason: "some of its data has no other replica".into() }
+        }
+        LoopEnd::Ended(Ending::SetAside { is_refilled, damaged }) => {
+            let reserve_bytes = is_refilled.then_some(reserve_bytes);
+            let begun = DirectoryDisk::open(data_dir).and_then(|disk| {
+                if damaged.is_some() {
+                    set_aside::begin_after_damage(&disk, reserve_bytes)
+                } else {
+                    set_aside::begin(&disk, reserve_bytes)
+                }
+            });
+            match (begun, damaged) {
+                (Ok(()), _) => ServerFailure::SetAside,
+                (Err(error), Some(file)) => ServerFailure::Damaged { file, reason: error.to_string() },
+                (Err(error), None) => ServerFailure::Outdated { reason: error.to_string() },
+            }
+        }
+    })
 }
 
 pub(crate) fn system(error: io::Error) -> StartError {

@@ -1,5 +1,6 @@
 //! `shoal store export`: prints one node's copy of a keyspace from its files, as records for `shoal import`.
 
+use std::mem::ManuallyDrop;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
@@ -32,8 +33,12 @@ pub(super) fn run(
     out: &mut Output,
     refused: impl Fn(OpenError) -> Failure,
 ) -> Result<(), Failure> {
-    let Some(home) = disks.first() else { return Ok(()) };
-    let stored = StoppedStore::open(home).map_err(&refused)?.blobs.get(METADATA_BLOB).cloned();
+    // redb commits when it closes a file, and can abort on a damaged one. So the stores stay open.
+    let mut stores = Vec::new();
+    for disk in disks {
+        stores.push(ManuallyDrop::new(StoppedStore::open(disk).map_err(&refused)?));
+    }
+    let stored = stores.first().and_then(|home| home.blobs.get(METADATA_BLOB).cloned());
     let state = stored.map(|bytes| MetadataState::decode(&bytes)).transpose();
     let state = state.map_err(|error| Failure::new(DAMAGED, error))?.unwrap_or_default();
     let Some(info) = state.keyspace_by_name(&KeyspaceName::new(args.keyspace.as_str())?) else {
@@ -43,8 +48,8 @@ pub(super) fn run(
     };
 
     let mut is_whole = true;
-    for disk in disks {
-        let (store, mut printed) = (StoppedStore::open(disk).map_err(&refused)?, Ok(()));
+    for store in &stores {
+        let mut printed = Ok(());
         let exported = store.export(info.id, &mut |place, object| {
             printed = print(&place, &object, info.spec.conflict(), out);
             if printed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -55,7 +60,7 @@ pub(super) fn run(
     if is_whole {
         return Ok(());
     }
-    Err(Failure::new(DAMAGED, "some rows are damaged; all others were exported")
+    Err(Failure::new(DAMAGED, "the files are damaged; the rows that could be reached were exported")
         .hint("`shoal store verify` shows the damage"))
 }
 

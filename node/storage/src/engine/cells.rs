@@ -101,3 +101,9 @@ fn recreate<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
 pub fn directory_name(cell: CellId) -> String {
     format!("cell-{}", cell.0)
 }
+
+/// Returns the path of a store's file, relative to the data directory.
+#[must_use]
+pub fn path_of(cell: CellId, name: &str) -> String {
+    if cell.is_home() { name.into() } else { format!("{}/{name}", directory_name(cell)) }
+}

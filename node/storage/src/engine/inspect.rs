@@ -14,7 +14,7 @@ use shoal_protocol::id::{ClusterId, KeyspaceId, NodeId, Partition};
 use shoal_protocol::object::Object;
 
 use super::disk::{Disk, WalMode};
-use super::meta::MetaContent;
+use super::meta::{Meta, MetaContent};
 use super::open::{Doubt, META_FILE, OpenError, OpenOptions, WAL_FILES, damaged, exists, in_file, open_meta};
 pub use super::rows::packed;
 use super::rows::{RowsFiles, Snapshots};
@@ -120,15 +120,19 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     /// # Errors
     /// See `OpenError`. `Damaged` also if there is no store.
     pub fn open(disk: &'a D) -> Result<Self, OpenError> {
-        if !exists(disk, META_FILE)? {
-            let reason = "the file is missing: this is not a data directory, or its creation was interrupted";
-            return Err(damaged(META_FILE, reason));
-        }
-        let meta = open_meta(disk, CACHE_BYTES)?;
-        let MetaContent { identity, leases, files, blobs, .. } = in_file(META_FILE, || meta.read())?;
-        if identity.format != super::open::FORMAT {
-            return Err(OpenError::OtherFormat { found: identity.format });
-        }
+        Self::open_checked(disk, Doubt::Nothing)
+    }
+
+    /// Has redb check every page of the rows files, also those of its own tables, which `verify` does not read.
+    ///
+    /// # Errors
+    /// As for `open`. `Damaged` names the first file that fails.
+    pub fn check_pages(disk: &'a D) -> Result<(), OpenError> {
+        Self::open_checked(disk, Doubt::Pages).map(drop)
+    }
+
+    fn open_checked(disk: &'a D, doubt: Doubt) -> Result<Self, OpenError> {
+        let (meta, MetaContent { identity, leases, files, blobs, .. }) = read_meta(disk)?;
         let super::meta::StoreIdentity { format, store_id, node, cluster, place } = identity;
         // Only the size of the cache matters, because no row is written.
         let options = OpenOptions {
@@ -142,7 +146,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             compaction_bytes_min: 0,
             file_bytes_max: 0,
             fanout: crate::tree::Fanout::default(),
-            doubt: Doubt::Nothing,
+            doubt,
             feed_bytes_min: 0,
         };
         let files = RowsFiles::open(disk, &options, Arc::new(meta), store_id, files)?;
@@ -219,7 +223,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     }
 
     /// Passes each row and each hint of a keyspace to `each`, joined with its records in the WAL. Returns whether all could be
-    /// read; false also after a `Break`.
+    /// read; false also after a `Break`. A damaged page hides the rest of its partition.
     ///
     /// # Errors
     /// A file is too damaged to be read to its end, or the disk failed.
@@ -251,7 +255,13 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
                 let range = RowRange { keyspace, from, to: to.clone(), key_prefix: Bytes::new() };
                 let request =
                     ScanRequest { id: ScanId(0), range, reverse: false, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
-                let page = in_file(&file, || self.rows.of(partition).scan(&request))?;
+                let page = match in_file(&file, || self.rows.of(partition).scan(&request)) {
+                    Err(OpenError::Damaged { .. }) => {
+                        is_whole = false;
+                        break;
+                    }
+                    page => page?,
+                };
                 let last = page.rows.last().filter(|_| !page.finished);
                 next = last.map(|row| Bound::Excluded(Bytes::copy_from_slice(row.key.as_bytes())));
                 is_whole &= page.suspect.is_none();
@@ -280,6 +290,27 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         }
         Ok(found)
     }
+}
+
+/// Returns the number of a store among those of its node. It opens no rows file.
+///
+/// # Errors
+/// As for `StoppedStore::open`.
+pub fn cell_place(disk: &impl Disk) -> Result<CellPlace, OpenError> {
+    Ok(read_meta(disk)?.1.identity.place)
+}
+
+fn read_meta(disk: &impl Disk) -> Result<(Meta, MetaContent), OpenError> {
+    if !exists(disk, META_FILE)? {
+        let reason = "the file is missing: this is not a data directory, or its creation was interrupted";
+        return Err(damaged(META_FILE, reason));
+    }
+    let meta = open_meta(disk, CACHE_BYTES)?;
+    let content = in_file(META_FILE, || meta.read())?;
+    if content.identity.format != super::open::FORMAT {
+        return Err(OpenError::OtherFormat { found: content.identity.format });
+    }
+    Ok((meta, content))
 }
 
 const PAGE_ROWS: usize = 1_024;

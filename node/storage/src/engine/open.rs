@@ -30,7 +30,7 @@ use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::meta::{Meta, MetaContent, StoreIdentity};
 use super::rows::{self, Marks, RowsFiles};
 use super::wal::{Damage, Damaged, Wal, WalOptions};
-use super::{Engine, guarded};
+use super::{Engine, damage, guarded};
 
 /// Format version of the data directory that this version reads and writes.
 pub(super) const FORMAT: u32 = 8;
@@ -87,7 +87,7 @@ impl StoreFailure {
             // A write that found no space was not done, and there is no space for a copy.
             Self::Full => Doubt::Nothing,
             Self::Io { .. } => Doubt::Disk,
-            Self::Damaged { .. } | Self::Panicked { .. } => Doubt::Pages,
+            Self::Damaged { .. } | Self::Panicked { .. } | Self::Unusable { .. } => Doubt::Pages,
         }
     }
 }
@@ -123,13 +123,16 @@ pub enum OpenError {
     Damaged { file: String, reason: String },
     /// The files must be set aside, and the disk has no room for their replacement.
     #[error(
-        "the outdated files take {needed_bytes} bytes, and only {free_bytes} are free for a second copy; free some space, or \
+        "the old files take {needed_bytes} bytes, and only {free_bytes} are free for a second copy; free some space, or \
          move the directory to another disk and start with an empty one (docs/runbooks/away-node.md#an-outdated-data-directory)"
     )]
     NoRoom { needed_bytes: u64, free_bytes: u64 },
     /// The files must be set aside, and all names for that are taken.
     #[error("files were set aside too often; export and delete the directories `set-aside-*`, and start again")]
     SetAsideTooOften,
+    /// The files are damaged, and earlier ones are still set aside. Replace the disk.
+    #[error("files were set aside twice before, so the disk may be failing; replace it")]
+    RecurringDamage,
     /// The disk failed or is full. Repair it, or free some space, and start again.
     #[error("{0}")]
     Disk(StoreFailure),
@@ -176,7 +179,9 @@ impl<D: Disk> Engine<D> {
         let MetaContent { identity, leases, wal_epoch, files, blobs } = in_file(META_FILE, || meta.read())?;
         let cluster = check_identity(&meta, identity, options)?;
 
+        let markers = damage::doubt_marked(disk)?;
         let mut rows = RowsFiles::open(disk, options, Arc::clone(&meta), identity.store_id, files)?;
+        markers.iter().try_for_each(|name| remove_if_there(disk, name))?;
         rows.resume(disk)?;
         let (at, marks) = (rows.at(), rows.marks()?);
 
@@ -435,7 +440,9 @@ fn is_damage(error: &io::Error) -> bool {
 
 pub(super) fn in_file<T>(file: &str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
     guarded(work).map_err(|failure| match failure {
-        StoreFailure::Damaged { reason } | StoreFailure::Panicked { reason } => damaged(file, &reason),
+        StoreFailure::Damaged { reason }
+        | StoreFailure::Panicked { reason }
+        | StoreFailure::Unusable { reason, .. } => damaged(file, &reason),
         StoreFailure::Full | StoreFailure::Io { .. } => OpenError::Disk(failure),
     })
 }

@@ -62,7 +62,7 @@ use crate::tree::Fanout;
 use super::failed;
 use copy::RowsCopy;
 use files::{ALL_PARTITIONS, Run};
-pub(super) use files::{FileList, FilesReader, RowsFiles, Snapshots, file_number};
+pub(super) use files::{FileList, FilesReader, RowsFiles, Snapshots, file_name, file_number};
 use flush::{Bounds, RowTables};
 pub(super) use marks::Marks;
 use objects::Codec;

@@ -3,7 +3,7 @@
 //! Shape: the files of each store move into a directory `set-aside-N` within the store's own, which may be a mount point. There
 //! they are a store again, for `inspect`. `begin` only creates the marker `set-aside-N.pending` in the home store.
 //! `cells::prepare` then moves the files and removes the marker, before it opens anything.
-//! Source: docs/design/tombstone-gc.md#outdated-directories.
+//! Source: docs/design/tombstone-gc.md#outdated-directories, docs/design/storage.md#damaged-stores.
 //! Invariants: after a crash, either all stores are set aside or none. No file of a store is deleted or replaced.
 
 use std::io;
@@ -46,6 +46,17 @@ pub fn begin<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenEr
     home.rename(NEW_MARKER, &marker(number)).map_err(failed)
 }
 
+/// Does the same as `begin` for damaged files, unless their disk keeps damaging them.
+///
+/// # Errors
+/// `RecurringDamage`, which changes nothing, and those of `begin`.
+pub fn begin_after_damage<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenError> {
+    if numbers(home).map_err(|error| OpenError::Disk(error.into()))?.len() >= REFILLS_MAX {
+        return Err(OpenError::RecurringDamage);
+    }
+    begin(home, reserve_bytes)
+}
+
 /// Returns the numbers under which files of a store are set aside.
 ///
 /// # Errors
@@ -67,7 +78,10 @@ pub fn name(number: u8) -> String {
 }
 
 /// Moves the files if `begin` has decided that. Returns how many stores have files that are set aside, if any.
-pub(super) fn finish<D: Disk>(home: &D) -> io::Result<Option<u8>> {
+///
+/// # Errors
+/// The disk failed. The next call continues.
+pub fn finish<D: Disk>(home: &D) -> io::Result<Option<u8>> {
     let names = home.list()?;
     if let Some(number) = (1..=NUMBER_MAX).find(|number| names.contains(&marker(*number))) {
         for store in stores(home)? {
@@ -124,3 +138,5 @@ fn marker(number: u8) -> String {
 const NEW_MARKER: &str = "set-aside.new";
 /// Most directories of one store. Guess: more copies than a disk has room for.
 const NUMBER_MAX: u8 = 32;
+/// Directories from which on damage needs an operator. The first one may be of an outdated copy.
+const REFILLS_MAX: usize = 2;

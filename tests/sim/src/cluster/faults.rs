@@ -26,6 +26,8 @@ pub enum Act {
     Restore(usize),
     /// A machine loses power, and the files of its write-ahead logs.
     LoseWal(usize),
+    /// A machine loses its first rows file. A running node notices that when it opens the store again.
+    LoseRows(usize),
     /// A copy of a machine's disk is set aside.
     Snapshot(usize),
     /// A machine loses power and gets an empty disk. Its own one is set aside.

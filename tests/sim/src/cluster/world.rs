@@ -441,7 +441,7 @@ impl World {
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
                 // Simulated clients keep their own clocks.
                 Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {}
-                Effect::SetAside { is_refilled } => self.plan_set_aside(node, is_refilled),
+                Effect::End(ending) => self.plan_ending(node, ending),
                 Effect::Store { cell, effect } => self.store(node, cell, effect),
             }
         }

@@ -2,6 +2,8 @@
 //!
 //! In most tests, nodes 1 and 2 give out the first number of a sequence while node 0 is down. Then node 1 loses that row.
 
+mod stores;
+
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};

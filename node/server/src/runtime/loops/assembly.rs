@@ -12,8 +12,8 @@ use rand_core::{Rng, SeedableRng};
 use shoal_core::node::{Node, NodeConfig, WorkerId};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_storage::engine::wal::{BLOCK_BYTES, WalOptions};
-use shoal_storage::engine::{Doubt, FEED_BYTES_MIN, OpenOptions, cells, set_aside};
-use shoal_storage::{CellPlace, Recovered};
+use shoal_storage::engine::{Doubt, FEED_BYTES_MIN, OpenOptions, cells, damage, set_aside};
+use shoal_storage::{CellId, CellPlace, Recovered};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -212,15 +212,25 @@ fn open_storage(
         (done, LoopStorage { threads: BTreeMap::new(), results })
     };
     let (done, mut storage): (Vec<Completions>, Vec<_>) = (0..config.processors).map(of_loop).unzip();
-    let mut recovered = Vec::new();
-    for (disk, mut options) in stores {
+    let owner = |cell: CellId| usize::from(WorkerId::of_cell(cell, config.processors).0);
+    let start = |(disk, mut options): (DirectoryDisk, OpenOptions)| {
         let CellPlace { cell, count } = options.place;
         options.cache_bytes /= usize::from(count);
         options.wal.segment_bytes = segment_bytes(limits.wal_segment_bytes / usize::from(count));
-        let owner = usize::from(WorkerId::of_cell(cell, config.processors).0);
-        let (threads, found) =
-            StorageThreads::start(disk, options, done[owner].clone(), commits.clone()).map_err(refused)?;
-        storage[owner].threads.insert(cell, threads);
+        StorageThreads::start(disk, options, done[owner(cell)].clone(), commits.clone()).map_err(|error| (cell, error))
+    };
+    let started = match stores.iter().cloned().map(start).collect::<Result<Vec<_>, _>>() {
+        Ok(started) => started,
+        Err((damaged, error)) => (0..)
+            .map(CellId)
+            .zip(damage::closed_stores(&stores, damaged, error).map_err(refused)?)
+            .map(|(cell, (found, failure))| (StorageThreads::closed(cell, failure, done[owner(cell)].clone()), found))
+            .collect(),
+    };
+
+    let mut recovered = Vec::new();
+    for (cell, (threads, found)) in (0..).map(CellId).zip(started) {
+        storage[owner(cell)].threads.insert(cell, threads);
         recovered.push(found);
     }
     Ok((storage, recovered, !set_aside::numbers(&disk).map_err(system)?.is_empty()))

@@ -26,8 +26,8 @@ use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 
 use super::{RowRules, RowsWriter};
 use directory::RowsDirectory;
-pub(in crate::engine) use list::{FileList, file_number};
-use list::{ListedFile, file_name};
+use list::ListedFile;
+pub(in crate::engine) use list::{FileList, file_name, file_number};
 pub(in crate::engine) use reader::{FilesReader, Snapshots};
 
 /// Writes the rows files. There is only one.

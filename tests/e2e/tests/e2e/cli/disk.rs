@@ -174,3 +174,18 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     assert_eq!(verified.code, Some(1), "{verified:?}");
     assert!(verified.err.contains("error[damaged]: ") && verified.err.contains(said), "{verified:?}");
 }
+
+#[test]
+fn a_single_node_with_a_damaged_file_ends_with_that_file_and_the_command() {
+    let (place, ports) = (Place::new(), Ports::reserve());
+    let (data, listen) = (place.path("data"), format!("127.0.0.1:{}", ports.base));
+    let server = ["server", "--data-dir", data.to_str().unwrap(), "--name", "a", "--listen", &listen, "--found-alone"];
+    assert_eq!(place.run(&[&server[..], &["--until-stdin-closes"]].concat()).code, Some(0));
+    fs::write(data.join("rows.redb"), [7; 8_192]).unwrap();
+
+    let ended = place.run(&server);
+    assert_eq!(ended.code, Some(1), "{ended:?}");
+    assert!(ended.err.contains("rows.redb is damaged") && ended.err.contains("shoal store set-aside"), "{ended:?}");
+    let moved = place.run(&["store", "set-aside", data.to_str().unwrap()]).ok();
+    assert!(PathBuf::from(moved.trim()).join("rows.redb").exists() && !data.join("rows.redb").exists());
+}

@@ -7,7 +7,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::wal::WalOptions;
-use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells, set_aside};
+use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells, damage, set_aside};
 use shoal_storage::{CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect};
 
 use super::hardware::{Device, disk_time};
@@ -30,6 +30,7 @@ impl World {
             Act::Wipe(node) => self.wipe(node),
             Act::Restore(node) => self.restore(node),
             Act::LoseWal(node) => self.lose_wal(node),
+            Act::LoseRows(node) => self.lose_rows(node),
             Act::Snapshot(node) => self.snapshot(node),
             Act::Unmount(node) => self.unmount(node),
             Act::Mount(node) => self.mount(node),
@@ -109,8 +110,9 @@ impl World {
         }
         let older = self.keep_disk(node);
         match self.open_all(node) {
-            Ok((engines, recovered)) => {
-                self.start(node, engines, recovered);
+            Ok((storage, recovered)) => {
+                self.start(node, storage, recovered);
+                self.fail_closed(node);
                 self.has_started(node, older);
             }
             Err(error) => {
@@ -121,7 +123,7 @@ impl World {
         }
     }
 
-    fn start(&mut self, node: usize, engines: Vec<Engine<SimDisk>>, recovered: Vec<Recovered>) {
+    fn start(&mut self, node: usize, storage: Vec<Storage>, recovered: Vec<Recovered>) {
         self.count("boots");
         let seed = self.dice.seed();
         let zero = self.dice.below(1 << 40);
@@ -137,7 +139,6 @@ impl World {
         let mut effects = Vec::new();
         match Node::new(host.config.clone(), recovered, seed, now, &mut effects) {
             Ok(started) => {
-                let storage = engines.into_iter().map(Storage::new).collect();
                 let clients = ClientConnections::default();
                 host.process = Some(Process {
                     node: started,
@@ -160,12 +161,19 @@ impl World {
     }
 
     /// Opens all stores of a machine, the home store first.
-    fn open_all(&mut self, node: usize) -> Result<(Vec<Engine<SimDisk>>, Vec<Recovered>), OpenError> {
+    fn open_all(&mut self, node: usize) -> Result<(Vec<Storage>, Vec<Recovered>), OpenError> {
         let options = self.options(node, CellPlace::ALONE);
         let dice = &mut self.dice;
         let incarnation = || Actor::incarnation(dice.number());
         let stores = cells::prepare(&self.hosts[node].disk, &options, Some(self.profile.stores), incarnation)?;
-        stores.into_iter().map(|(disk, options)| self.open(node, &disk, options)).collect()
+        let opened: Result<Vec<_>, _> = stores.iter().map(|(disk, options)| self.open(node, disk, *options)).collect();
+        match opened {
+            Err(error) if self.stale.without_rows.contains(&node) => {
+                let closed = damage::closed_stores(&stores, CellId::HOME, error)?;
+                Ok(closed.into_iter().map(|(found, failure)| (Storage::closed(failure), found)).unzip())
+            }
+            opened => Ok(opened?.into_iter().map(|(engine, found)| (Storage::new(engine), found)).unzip()),
+        }
     }
 
     /// Reopens the failed store of a running machine.
@@ -352,7 +360,7 @@ impl World {
     pub(super) fn storage_step(&mut self, node: usize, cell: CellId, step: StorageStep) {
         match step {
             StorageStep::Work(io_thread) => self.work(node, cell, io_thread),
-            StorageStep::SetAside { is_refilled } => self.set_files_aside(node, is_refilled),
+            StorageStep::End(ending) => self.perform_ending(node, ending),
             StorageStep::Reopen => self.reopen(node, cell),
             StorageStep::Done(done) => {
                 let text = format!("{} {}", cell.0, describe(&done));
@@ -427,6 +435,9 @@ impl World {
     }
 
     fn reopen(&mut self, node: usize, cell: CellId) {
+        if self.hosts[node].process.as_ref().is_some_and(|process| process.storage[0].closed_by.is_some()) {
+            return;
+        }
         match self.open_again(node, cell) {
             Ok((engine, recovered)) => {
                 if let Some(process) = &mut self.hosts[node].process {
@@ -437,6 +448,11 @@ impl World {
             }
             Err(_) if self.hosts[node].disk.is_dead() => self.lose_power(node),
             Err(error) => {
+                if self.stale.without_rows.contains(&node)
+                    && let Some(failure) = damage::give_up(&self.hosts[node].disk, &error)
+                {
+                    return self.storage_step(node, cell, StorageStep::Done(Box::new(StoreDone::Failed(failure))));
+                }
                 self.cannot_open(node, Some(cell), &error);
                 self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
             }

@@ -9,11 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use shoal_core::cluster::set_aside::Ending;
 use shoal_core::replica::process_actor;
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::time::Instant;
-use shoal_storage::CellId;
 use shoal_storage::engine::{Disk, set_aside};
+use shoal_storage::{CellId, StoreDone};
 
 use super::storage::StorageStep;
 use super::{Event, World};
@@ -39,6 +40,8 @@ pub(super) struct Stale {
     unmounted: BTreeMap<usize, SimDisk>,
     /// Nodes whose write-ahead logs were deleted.
     pub(super) without_wal: BTreeSet<NodeId>,
+    /// Machines that have lost a rows file. No other one may find a store unusable.
+    pub(super) without_rows: BTreeSet<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -98,21 +101,48 @@ impl World {
         restored.witnesses.extend(witnesses);
     }
 
-    pub(super) fn plan_set_aside(&mut self, node: usize, is_refilled: bool) {
-        let (boot, step) = (self.hosts[node].boot, StorageStep::SetAside { is_refilled });
+    pub(super) fn plan_ending(&mut self, node: usize, ending: Ending) {
+        let (boot, step) = (self.hosts[node].boot, StorageStep::End(ending));
         self.agenda.plan(self.now, Event::Storage { node, boot, cell: CellId::HOME, step });
     }
 
     /// Restarts a node without its files. If its disk has no room, a supervisor starts it again as it is.
-    pub(super) fn set_files_aside(&mut self, node: usize, is_refilled: bool) {
+    /// A node with the only copy stays down.
+    pub(super) fn perform_ending(&mut self, node: usize, ending: Ending) {
         self.halt(node);
-        if set_aside::begin(&self.hosts[node].disk, is_refilled.then_some(0)).is_ok() {
+        if !matches!(ending, Ending::SetAside { damaged: None, .. }) && !self.stale.without_rows.contains(&node) {
+            self.find("no damage", format!("node {node} ends with {ending:?}"));
+        }
+        let Ending::SetAside { is_refilled, damaged } = ending else { return };
+        let (disk, reserve) = (&self.hosts[node].disk, is_refilled.then_some(0));
+        let begun = if damaged.is_some() {
+            set_aside::begin_after_damage(disk, reserve)
+        } else {
+            set_aside::begin(disk, reserve)
+        };
+        if begun.is_ok() {
             self.count("directories set aside");
             self.hosts[node].config.from_snapshot = false;
             self.stale.restored.take_if(|_| self.profile.loser == Some(node));
         }
         let later = self.now + self.dice.millis((50, 500));
         self.agenda.plan(later, Event::Boot { node });
+    }
+
+    pub(super) fn lose_rows(&mut self, node: usize) {
+        self.stale.without_rows.insert(node);
+        self.hosts[node].disk.remove("rows.redb").expect("the script has planned no other fault of this disk");
+    }
+
+    /// Tells a node that has just started of its stores that stay closed.
+    pub(super) fn fail_closed(&mut self, node: usize) {
+        let (boot, Some(process)) = (self.hosts[node].boot, &self.hosts[node].process) else { return };
+        for (cell, storage) in (0..).map(CellId).zip(&process.storage) {
+            if let Some(failure) = storage.closed_by.clone() {
+                let step = StorageStep::Done(Box::new(StoreDone::Failed(failure)));
+                self.agenda.plan(self.now, Event::Storage { node, boot, cell, step });
+            }
+        }
     }
 
     pub(super) fn lose_wal(&mut self, node: usize) {

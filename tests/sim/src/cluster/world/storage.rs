@@ -6,17 +6,20 @@
 
 use std::collections::BTreeMap;
 
+use shoal_core::cluster::set_aside::Ending;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::Engine;
-use shoal_storage::{ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect, WalEffect};
+use shoal_storage::{ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect};
 
 use crate::cluster::disk::SimDisk;
 
 /// The engine of one cell, and the queues of its I/O threads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Storage {
     /// `None` from a failure until it is reopened.
     pub(super) engine: Option<Engine<SimDisk>>,
+    /// The failure of a store that this process never opens.
+    pub(super) closed_by: Option<StoreFailure>,
     io_threads: [IoQueue; 3],
     last_done: BTreeMap<u8, Instant>,
 }
@@ -57,13 +60,17 @@ pub(super) enum StorageStep {
     Done(Box<StoreDone>),
     /// The engine is opened again.
     Reopen,
-    /// The process ends, and starts again without its files.
-    SetAside { is_refilled: bool },
+    /// The process ends by itself.
+    End(Ending),
 }
 
 impl Storage {
     pub(super) fn new(engine: Engine<SimDisk>) -> Self {
-        Self { engine: Some(engine), io_threads: Default::default(), last_done: BTreeMap::new() }
+        Self { engine: Some(engine), ..Self::default() }
+    }
+
+    pub(super) fn closed(failure: StoreFailure) -> Self {
+        Self { closed_by: Some(failure), ..Self::default() }
     }
 
     /// Returns the queue of an I/O thread.

@@ -8,7 +8,8 @@ use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::{History, Rig, key, options};
 use shoal_storage::engine::cells::prepare;
 use shoal_storage::engine::inspect::StoppedStore;
-use shoal_storage::engine::{Disk, Engine, OpenError, set_aside};
+use shoal_storage::engine::{Disk, Engine, OpenError, damage, set_aside};
+use shoal_storage::{StoreDone, StoreEffect, StoreFailure};
 
 /// Opens all stores. Returns their incarnations; new stores get `fresh`.
 fn start(disk: &SimDisk, count: Option<u8>, fresh: u64) -> Result<Vec<Actor>, OpenError> {
@@ -86,4 +87,43 @@ fn an_export_joins_the_rows_with_the_write_ahead_log() {
         });
         assert_eq!((is_whole.unwrap(), found), (true, vec![object]));
     }
+}
+
+#[test]
+fn a_marker_has_all_pages_checked_until_the_file_is_sound() {
+    let (disk, mut history) = (SimDisk::default(), History::default());
+    let mut rig = Rig::open(&disk).unwrap();
+    let delta = history.delta(&key(0), Operation::Enable);
+    history.apply(&mut rig, key(0), delta);
+    rig.settle();
+    rig.store.flush_all(&mut rig.out);
+    rig.settle();
+    drop(rig);
+
+    let (sound, marker) = (disk.bytes("rows.redb"), damage::marker("rows.redb"));
+    for at in (0..sound.len()).filter(|at| sound[*at..].starts_with(b"key-00")) {
+        disk.flip("rows.redb", at, 0);
+    }
+    assert!(Rig::open(&disk.copy()).is_ok());
+    let error = StoppedStore::check_pages(&disk).unwrap_err();
+    assert!(damage::give_up(&disk, &error).is_some());
+    assert!(matches!(Rig::open(&disk.copy()).err(), Some(OpenError::Damaged { .. })));
+
+    disk.put("rows.redb", sound);
+    assert!(Rig::open(&disk).is_ok() && !disk.exists(&marker).unwrap());
+}
+
+#[test]
+fn a_store_gives_up_after_recurring_damage_and_after_no_other_failure() {
+    let reopenings_count = |failure: StoreFailure| {
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        for _ in 0..3 {
+            rig.take_in(StoreDone::Failed(failure.clone()));
+            rig.take_in(StoreDone::Reopened(Box::new(rig.recovered.clone())));
+        }
+        rig.out.iter().filter(|effect| matches!(effect, StoreEffect::Reopen)).count()
+    };
+    assert_eq!(reopenings_count(StoreFailure::Damaged { reason: String::new() }), 2);
+    assert_eq!(reopenings_count(StoreFailure::Panicked { reason: String::new() }), 3);
+    assert_eq!(reopenings_count(StoreFailure::Io { reason: String::new() }), 3);
 }

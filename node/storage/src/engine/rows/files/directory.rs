@@ -8,7 +8,7 @@ use crate::effect::StoreFailure;
 use crate::engine::open::{OpenError, OpenOptions, in_file, open_file, remove_if_there};
 use crate::engine::rows::RowsWriter;
 use crate::engine::rows::flush::Bounds;
-use crate::engine::{Disk, Doubt};
+use crate::engine::{Disk, Doubt, damage};
 
 use super::list::file_name;
 use super::{RowsFile, Run};
@@ -60,6 +60,7 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
     }
 
     fn open(&self, number: u64, run: Run, cache_bytes: usize, doubt: Doubt) -> Result<RowsFile, OpenError> {
+        damage::LAST_FILE.set(Some((self.options.place.cell, number)));
         let name = file_name(number);
         let database = open_file(&self.disk, &OpenOptions { cache_bytes, doubt, ..self.options }, &name)?;
         let mut writer = in_file(&name, || RowsWriter::open(database, self.store_id, self.options.cache_bytes))?;

@@ -51,7 +51,7 @@ pub(super) fn covers<'a>(mut parts: impl Iterator<Item = &'a Run>, whole: &Run) 
     parts.try_fold(whole.start, |end, part| (part.start == end).then_some(part.end)) == Some(whole.end)
 }
 
-pub(super) fn file_name(number: u64) -> String {
+pub(in crate::engine) fn file_name(number: u64) -> String {
     if number == 0 { ROWS_FILE.into() } else { format!("rows-{number:06}.redb") }
 }
 

@@ -57,7 +57,7 @@ impl RowsFiles {
         }
 
         let (listed_at, lap, compactor) = Default::default();
-        let (reader, directory) = (FilesReader::new(doubts), Box::new(directory));
+        let (reader, directory) = (FilesReader::new(options.place.cell, doubts), Box::new(directory));
         let mut rows =
             Self { files, next_number: list.next_number, reader, directory, meta, listed_at, lap, compactor };
         rows.take_absorbed();

@@ -7,10 +7,11 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::Partition;
 
+use crate::cell::CellId;
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::rows::RowsReader;
 use crate::engine::rows::snapshot::Snapshot;
-use crate::engine::{Doubt, FileDoubts, guarded, read_ahead};
+use crate::engine::{Doubt, FileDoubts, damage, guarded, read_ahead};
 use crate::key::{RowKey, encode_partition};
 use crate::rowset::ScannedRows;
 
@@ -21,6 +22,7 @@ use super::{RowsFile, ordinal};
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct FilesReader {
     shown: Arc<RwLock<ShownFiles>>,
+    cell: CellId,
     doubts: FileDoubts,
 }
 
@@ -41,8 +43,8 @@ struct ShownFile<T> {
 }
 
 impl FilesReader {
-    pub(super) fn new(doubts: FileDoubts) -> Self {
-        Self { shown: Arc::default(), doubts }
+    pub(super) fn new(cell: CellId, doubts: FileDoubts) -> Self {
+        Self { shown: Arc::default(), cell, doubts }
     }
 
     /// Runs `work` on the last commit of the file that holds `partition`.
@@ -113,6 +115,7 @@ impl FilesReader {
         number: u64,
         work: impl FnOnce() -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
+        damage::LAST_FILE.set(Some((self.cell, number)));
         guarded(work).inspect_err(|failure| {
             if failure.doubt() == Doubt::Pages {
                 self.doubts.raise(&file_name(number), Doubt::Pages);

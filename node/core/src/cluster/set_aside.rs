@@ -1,0 +1,101 @@
+//! Decides when the files of an outdated or damaged data directory are set aside, so that the node catches up.
+//!
+//! Shape: the node probes the members with a request of repair. A node refuses that if it is outdated, or if a store has failed.
+//! Source: docs/design/tombstone-gc.md#outdated-directories, docs/design/storage.md#damaged-stores.
+//! Invariant: the files stay in place until each of the node's partitions has other holders that are complete: one if the
+//! files are outdated, and all that catching up needs if they are damaged.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use super::rebalancing::RebalancingView;
+use super::ring::partitions;
+
+/// Why a node ends by itself.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Ending {
+    /// Set the files of all stores aside (`shoal_storage::engine::set_aside`), and start the node again.
+    SetAside {
+        /// Whether the node holds partitions, so that its disk needs room for a second copy.
+        is_refilled: bool,
+        /// The path of the damaged file; `None` if the directory is outdated.
+        damaged: Option<String>,
+    },
+    /// The file at this path is damaged, and some partitions have no other holder. An operator must decide.
+    OnlyCopy { damaged: String },
+}
+
+/// A node that waits to set its files aside.
+#[derive(Debug, Default)]
+pub(crate) struct SetAside {
+    /// The path of the first unusable file.
+    pub(crate) damaged: Option<String>,
+    /// The nodes that have served a probe since the last round began.
+    pub(crate) current: BTreeSet<NodeId>,
+    probe_at: Instant,
+    has_ended: bool,
+}
+
+impl SetAside {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        (!self.has_ended).then_some(self.probe_at)
+    }
+
+    /// Begins a round of probes if one is due. Returns whether it did.
+    pub(crate) fn begin_round(&mut self, now: Instant) -> bool {
+        let is_due = self.next_deadline().is_some_and(|at| at <= now);
+        if is_due {
+            self.probe_at = now + PROBE_PERIOD;
+            self.current.clear();
+        }
+        is_due
+    }
+
+    /// Returns how the node must end, at most once; `None` while it has to wait.
+    pub(crate) fn decide(&mut self, view: &RebalancingView<'_>) -> Option<Ending> {
+        let ending = self.ending(view)?;
+        (!std::mem::replace(&mut self.has_ended, true)).then_some(ending)
+    }
+
+    fn ending(&self, view: &RebalancingView<'_>) -> Option<Ending> {
+        let only_copy = || self.damaged.clone().map(|damaged| Ending::OnlyCopy { damaged });
+        let Some(rings) = view.rings else { return only_copy() };
+        let needs_all = self.damaged.is_some() && !Rule::DamageAwaitsHolders.is_broken();
+
+        let mut is_covered = true;
+        for ring in rings.iter() {
+            // A store that the layout does not name is catching up.
+            let is_complete = |node: NodeId| {
+                let named = ring.layout().stores().get(&node).map(|store| store.incarnation);
+                self.current.contains(&node)
+                    && view.alive.contains(&node)
+                    && view.gossip.member(node).is_some_and(|member| member.incarnation() == named)
+            };
+            for partition in view.metadata.state().classes().into_iter().flat_map(partitions) {
+                let holders = &ring.preference(partition).primaries;
+                if !holders.contains(&view.me) {
+                    continue;
+                }
+                if holders.len() == 1 {
+                    return only_copy();
+                }
+                let needed = if needs_all { ring.numbers(partition.class).pulls_of_others() } else { 1 };
+                is_covered &= holders.iter().filter(|node| is_complete(**node)).count() >= needed;
+            }
+        }
+
+        // Without keyspaces there are no partitions, but the cluster metadata needs another copy, too.
+        if rings.target().layout().members().iter().all(|node| *node == view.me) {
+            return only_copy();
+        }
+        (is_covered && !self.current.is_empty())
+            .then(|| Ending::SetAside { is_refilled: rings.lists(view.me), damaged: self.damaged.clone() })
+    }
+}
+
+/// Time between two probes of a node. Guess: short compared with catching up.
+const PROBE_PERIOD: Duration = Duration::from_secs(2);
