@@ -241,7 +241,7 @@ impl<T: Clone> Replica<T> {
 
     /// Returns whether a tenant has used its share of a scarce disk.
     pub(crate) fn may_only_remove(&self, tenant: Tenant) -> bool {
-        self.store.free_space() > shoal_storage::DiskSpace::Enough && self.last_space.is_stopped(Some(tenant))
+        self.store.free_space() >= shoal_storage::DiskSpace::Scarce && self.last_space.is_stopped(Some(tenant))
     }
 
     /// Returns the store, from which the node reads blobs, leases and statistics.

@@ -421,6 +421,8 @@ pub enum DiskSpace {
     /// Enough for all writes.
     #[default]
     Enough,
+    /// Enough only with the space of removed rows inside the files: all writes are taken, and the WAL stays small.
+    Reused,
     /// Less than twice the reserve: each tenant may add only a little.
     Scarce,
     /// Less than the reserve: client writes that need more space are refused.

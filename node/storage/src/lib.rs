@@ -343,7 +343,7 @@ impl Store {
         self.progress.appended()
     }
 
-    /// Returns the free space left on the disk. Below `Enough`, the caller must refuse client writes, except those
+    /// Returns the free space left on the disk. From `Low` on, the caller must refuse client writes, except those
     /// that shrink an object.
     #[must_use]
     pub fn free_space(&self) -> DiskSpace {
@@ -427,7 +427,7 @@ impl Store {
 
     fn note_free_space(&mut self, free_space: DiskSpace, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         // Only a flush shows how much space the memtables need.
-        if (self.free_space, free_space) == (DiskSpace::Enough, DiskSpace::Scarce) {
+        if self.free_space < free_space && free_space <= DiskSpace::Scarce {
             self.flush_all(out);
         }
         self.free_space = free_space;

@@ -120,7 +120,7 @@ impl<T: Copy> ReportView<'_, T> {
             );
         }
         match self.stores.disk_space {
-            DiskSpace::Enough => {}
+            DiskSpace::Enough | DiskSpace::Reused => {}
             DiskSpace::Scarce => {
                 warnings.push(
                     "the disk is filling up: the heaviest writers are refused; free some space or add nodes".into(),

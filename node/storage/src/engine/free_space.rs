@@ -7,10 +7,12 @@
 //! a new segment. The free space grows again a quarter above each bound, and the ballast is then filled again.
 //! The ballasts of a node's stores add up to an eighth of the reserve.
 //! `Scarce` also counts the space that the unflushed records will take in the rows.
+//! The space of removed rows counts as free while the filesystem has a quarter of the reserve, for the WAL.
 //! Units: bytes.
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
@@ -29,14 +31,57 @@ pub(super) struct FreeSpaceMonitor {
     ballast_bytes: u64,
     /// The bytes of the records that are not in the rows yet, in steps, each with its last lsn.
     unflushed: VecDeque<(Lsn, u64)>,
+    rows: SharedRowsSpace,
+    reuse: Reuse,
+}
+
+/// The space of a store's rows files at the last sweep.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RowsSpace {
+    /// What they take on the disk.
+    pub(super) files_bytes: u64,
+    /// An estimate of the part that removed rows have left.
+    pub(super) freed_bytes: u64,
+}
+
+/// The thread of the rows writes it, and that of the WAL reads it.
+pub(super) type SharedRowsSpace = Arc<Mutex<RowsSpace>>;
+
+/// Corrects the estimate of freed space: gaps in pages, or in another file, may be of no use to new rows.
+#[derive(Debug, Default)]
+struct Reuse {
+    /// If the files grow beyond this, they do not use their freed space.
+    files_bytes_max: Option<u64>,
+    useless_bytes: u64,
+}
+
+impl Reuse {
+    /// Returns the freed space that counts. The files may take half of the filesystem's `spare_bytes`, so that a later
+    /// removal can still help.
+    fn usable_bytes(&mut self, rows: RowsSpace, spare_bytes: u64) -> u64 {
+        let has_grown = self.files_bytes_max.is_some_and(|max| rows.files_bytes > max);
+        if has_grown || rows.freed_bytes <= self.useless_bytes {
+            *self = Self { files_bytes_max: None, useless_bytes: rows.freed_bytes };
+        } else {
+            self.files_bytes_max.get_or_insert(rows.files_bytes + spare_bytes / 2);
+        }
+        rows.freed_bytes - self.useless_bytes
+    }
 }
 
 impl FreeSpaceMonitor {
     /// Checks the free space for the first time, before any file is opened.
     pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, place: CellPlace) -> io::Result<Self> {
         let ballast_bytes = if disk.exists(BALLAST_FILE)? { disk.open(BALLAST_FILE)?.len()? } else { 0 };
-        let mut watch =
-            Self { reserve_bytes, place, free_space: DiskSpace::Enough, ballast_bytes, unflushed: VecDeque::new() };
+        let mut watch = Self {
+            reserve_bytes,
+            place,
+            free_space: DiskSpace::Enough,
+            ballast_bytes,
+            unflushed: VecDeque::new(),
+            rows: Arc::default(),
+            reuse: Reuse::default(),
+        };
         watch.look(disk)?;
         if watch.free_space == DiskSpace::None && std::mem::take(&mut watch.ballast_bytes) > 0 {
             disk.remove(BALLAST_FILE)?;
@@ -46,6 +91,10 @@ impl FreeSpaceMonitor {
 
     pub(super) fn free_space(&self) -> DiskSpace {
         self.free_space
+    }
+
+    pub(super) fn rows_space(&self) -> SharedRowsSpace {
+        Arc::clone(&self.rows)
     }
 
     /// Notes that the records up to `through` have brought `bytes` more.
@@ -73,14 +122,26 @@ impl FreeSpaceMonitor {
         // A value may not compress, and pages can be half empty.
         let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
-        self.free_space = if free < self.reserve_bytes / 8 {
+        let reserve_bytes = self.reserve_bytes;
+        let is_plenty = |bytes: u64, was: bool| bytes.saturating_sub(promised) >= above(2 * reserve_bytes, was);
+        self.free_space = if free < reserve_bytes / 8 {
             DiskSpace::None
-        } else if free < above(self.reserve_bytes, before < DiskSpace::Low) {
-            DiskSpace::Low
-        } else if free.saturating_sub(promised) < above(2 * self.reserve_bytes, before < DiskSpace::Scarce) {
-            DiskSpace::Scarce
-        } else {
+        } else if is_plenty(free, before == DiskSpace::Enough) {
+            self.reuse = Reuse::default();
             DiskSpace::Enough
+        } else {
+            let rows = *self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+            let spare_bytes = free.checked_sub(above(reserve_bytes / 4, before < DiskSpace::Low));
+            let for_rows = free + spare_bytes.map_or(0, |spare| self.reuse.usable_bytes(rows, spare));
+            if for_rows < above(reserve_bytes, before < DiskSpace::Low) {
+                // No client adds rows now, so growth says nothing about the freed space.
+                self.reuse.files_bytes_max = None;
+                DiskSpace::Low
+            } else if is_plenty(for_rows, before < DiskSpace::Scarce) {
+                DiskSpace::Reused
+            } else {
+                DiskSpace::Scarce
+            }
         };
 
         self.keep_ballast(disk, free)?;
@@ -125,3 +186,16 @@ fn fill<D: Disk>(disk: &D, bytes: u64) -> io::Result<()> {
 const BALLAST_FILE: &str = "ballast";
 const PIECE_BYTES: usize = 1 << 20;
 const UNFLUSHED_STEP_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn freed_space_stops_counting_when_the_files_grow_and_later_removals_count_again() {
+        let mut reuse = Reuse::default();
+        let usable = [(1_000, 500), (1_050, 450), (1_051, 449), (1_051, 749)]
+            .map(|(files_bytes, freed_bytes)| reuse.usable_bytes(RowsSpace { files_bytes, freed_bytes }, 100));
+        assert_eq!(usable, [500, 450, 0, 300]);
+    }
+}

@@ -4,9 +4,9 @@
 //! Invariants: each I/O thread runs under `guarded`; after a failure an I/O thread reports `Failed` last and does
 //! nothing more; everything reported as done stays done.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
-use super::free_space::FreeSpaceMonitor;
+use super::free_space::{FreeSpaceMonitor, SharedRowsSpace};
 use super::held::HeldSnapshots;
 use super::meta::Meta;
 use super::rows::{FilesReader, RowRules, RowsFiles};
@@ -212,14 +212,15 @@ impl<D: Disk> WalWork<D> {
 pub struct RowsThread {
     rows: Mortal<(RowsFiles, HeldSnapshots)>,
     rest: Rest,
+    space: SharedRowsSpace,
 }
 
 /// Called after every written chunk of rows. It may sleep to leave time for the other I/O threads.
 pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
 impl RowsThread {
-    pub(super) fn new(rows: RowsFiles, held: HeldSnapshots) -> Self {
-        Self { rows: Mortal(Some((rows, held))), rest: Box::new(|_| {}) }
+    pub(super) fn new(rows: RowsFiles, held: HeldSnapshots, space: SharedRowsSpace) -> Self {
+        Self { rows: Mortal(Some((rows, held))), rest: Box::new(|_| {}), space }
     }
 
     /// Sets the function that is called after every chunk.
@@ -239,7 +240,7 @@ impl IoThread for RowsThread {
     type Effect = RowsEffect;
 
     fn perform(&mut self, effects: Vec<RowsEffect>) -> Vec<StoreDone> {
-        let rest = &mut self.rest;
+        let (rest, shared) = (&mut self.rest, &self.space);
         self.rows.work(|(rows, held), done| {
             let mut effects = effects.into_iter().peekable();
             while let Some(effect) = effects.next() {
@@ -263,7 +264,11 @@ impl IoThread for RowsThread {
                         let (written, from) = rows.write(work.extent.partition, |file| file.drop_rows(&work, rest))?;
                         StoreDone::Dropped { work: DropRows { from, ..work }, written }
                     }
-                    RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
+                    RowsEffect::Sweep(work) => {
+                        let (swept, space) = (rows.sweep(&work, rest)?, rows.space()?);
+                        *shared.lock().unwrap_or_else(PoisonError::into_inner) = space;
+                        StoreDone::Swept(Box::new(swept))
+                    }
                     RowsEffect::Hold { cuts, reads } => {
                         held.hold(cuts, &rows.reader().snapshots()?);
                         StoreDone::Held { reads }

@@ -204,7 +204,7 @@ impl<D: Disk> Engine<D> {
         let held = HeldSnapshots::default();
         let engine = Self {
             reads: ReadThread::new(rows.reader(), held.clone()),
-            rows: RowsThread::new(rows, held),
+            rows: RowsThread::new(rows, held, free_space.rows_space()),
             wal: WalThread::new(WalWork {
                 disk: disk.clone(),
                 wal,

@@ -223,7 +223,7 @@ impl Memtables {
     pub(crate) fn is_big(&self, free_space: DiskSpace) -> bool {
         let wal_bytes_max = match free_space {
             DiskSpace::Enough | DiskSpace::None => self.budget.wal_bytes / 2,
-            DiskSpace::Scarce | DiskSpace::Low => self.budget.scarce_wal_bytes() / 64,
+            DiskSpace::Reused | DiskSpace::Scarce | DiskSpace::Low => self.budget.scarce_wal_bytes() / 64,
         };
         self.active.bytes() + self.postings.bytes() >= self.budget.memtable_bytes_max()
             || self.has_most_work()
@@ -318,7 +318,7 @@ impl Memtables {
         let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
         let low_space_wal = match free_space {
             DiskSpace::Enough | DiskSpace::None => 0.0,
-            DiskSpace::Scarce | DiskSpace::Low => {
+            DiskSpace::Reused | DiskSpace::Scarce | DiskSpace::Low => {
                 let wal = wal * (self.budget.wal_bytes as f32 / self.budget.scarce_wal_bytes() as f32);
                 (2.0 * wal * LOW_SPACE_WAL_PART - 1.0).min(PRESSURE_SCARCE)
             }

@@ -27,7 +27,7 @@ impl<'a> RowWrite<'a> {
             tenant,
             key,
             free_space: store.free_space(),
-            is_lww: store.free_space() > DiskSpace::Enough && store.is_lww(key),
+            is_lww: store.free_space() >= DiskSpace::Scarce && store.is_lww(key),
         }
     }
 }
@@ -48,7 +48,7 @@ impl LastSpace {
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
         let RowWrite { tenant, key, free_space, is_lww } = write;
         check_space(free_space, delta)?;
-        if free_space == DiskSpace::Enough {
+        if free_space < DiskSpace::Scarce {
             Ok(())
         } else if delta.is_removal() {
             current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
@@ -92,7 +92,7 @@ impl LastSpace {
 
     /// Renews all shares if there is enough space again.
     pub(crate) fn follow(&mut self, free_space: DiskSpace) {
-        if free_space == DiskSpace::Enough {
+        if free_space < DiskSpace::Scarce {
             (self.grown, self.added) = Default::default();
         }
     }

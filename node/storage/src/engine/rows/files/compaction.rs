@@ -7,6 +7,7 @@
 //! of the meta file for a split, and the commit of the neighbour for an empty file.
 
 use crate::effect::{DiskSpace, StoreFailure};
+use crate::engine::free_space::RowsSpace;
 use crate::engine::rows::copy::RowsCopy;
 use crate::engine::rows::transaction::Usage;
 use crate::engine::rows::{RowsWriter, feed, row_counts};
@@ -78,6 +79,18 @@ impl RowsFiles {
             swept.row_stats.reclaimable_bytes += gone_bytes(file.writer.usage()).max(file.bloat_bytes(file_bytes));
         }
         Ok(())
+    }
+
+    /// Measures the files, and estimates the space in them that new rows can take.
+    pub(in crate::engine) fn space(&self) -> Result<RowsSpace, StoreFailure> {
+        let mut space = RowsSpace::default();
+        for file in &self.files {
+            let (usage, file_bytes) = (file.writer.usage(), self.directory.allocated_bytes(&file.name())?);
+            space.files_bytes += file_bytes;
+            // redb may have given the end of the file back.
+            space.freed_bytes += gone_bytes(usage).min(file_bytes.saturating_sub(usage.bytes));
+        }
+        Ok(space)
     }
 
     fn in_file<T>(

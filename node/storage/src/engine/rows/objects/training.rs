@@ -36,7 +36,7 @@ impl RowsWriter {
         written: &[impl KeyValue],
         rules: RowRules<'_>,
     ) -> Result<(), StoreFailure> {
-        if rules.free_space > DiskSpace::Enough {
+        if rules.free_space >= DiskSpace::Scarce {
             return Ok(());
         }
         let due = self.codec.writing().trends.iter_mut().find_map(|(keyspace, trend)| {

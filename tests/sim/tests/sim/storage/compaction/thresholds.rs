@@ -1,5 +1,7 @@
 //! When a compaction begins, and when it is given up.
 
+use shoal_storage::DiskSpace;
+
 use super::*;
 
 #[test]
@@ -48,4 +50,27 @@ fn a_copy_that_runs_out_of_free_space_ends_and_does_not_begin_again() {
     files.flush();
     leave(&files.disk, 140 << 10);
     assert_eq!(files.sweep(), Compaction::Needless);
+}
+
+#[test]
+fn removed_rows_cure_a_full_disk_unless_the_wal_lacks_its_reserve() {
+    let reserve_bytes = 8 << 10;
+    let mut files = Files::filled(&OpenOptions { reserve_bytes, ..whole() });
+    let space_with = |files: &mut Files, free_bytes: u64| {
+        let used_bytes: u64 = files.disk.files().iter().map(|(_, len)| *len as u64).sum();
+        files.disk.set_space(Space::Reserve(used_bytes + free_bytes));
+        for done in files.rig.engine.wal.look_at_space() {
+            files.rig.take_in(done);
+        }
+        // This disk also counts the parts of a file that were never written.
+        files.disk.set_space(Space::Enough);
+        files.rig.store.free_space()
+    };
+    assert_eq!(space_with(&mut files, reserve_bytes / 2), DiskSpace::Low);
+    for index in 0..3 {
+        files.drop_partition(index);
+    }
+    files.sweep();
+    assert_eq!(space_with(&mut files, reserve_bytes / 2), DiskSpace::Reused);
+    assert_eq!(space_with(&mut files, reserve_bytes / 5), DiskSpace::Low);
 }
