@@ -254,26 +254,6 @@ impl World {
         self.shadows.retain(|(of, _), _| *of != node);
     }
 
-    /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether there was a
-    /// copy.
-    pub fn rot(&mut self, node: usize, object: &Object) -> bool {
-        let bytes = shoal_storage::engine::inspect::packed(&object.encode());
-        let disk = self.hosts[node].disk.clone();
-        let mut found = false;
-        for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("rows")) {
-            let file = disk.bytes(&name);
-            let places = file
-                .windows(bytes.len())
-                .enumerate()
-                .filter(|(_, window)| window[0] == bytes[0] && *window == &bytes[..]);
-            for (at, _) in places.filter(|_| bytes.len() >= ROT_BYTES_MIN) {
-                disk.flip(&name, at + self.dice.index(bytes.len()), 3);
-                found = true;
-            }
-        }
-        found
-    }
-
     fn doubt(&mut self, node: usize, cell: CellId, failure: &StoreFailure) {
         let doubt = &mut self.hosts[node].doubt[usize::from(cell.0)];
         *doubt = failure.doubt().max(*doubt);
@@ -468,7 +448,5 @@ const CACHE_BYTES: usize = 256 << 10;
 const REOPEN_US: (u64, u64) = (20_000, 300_000);
 /// Longest time for one step of a disk. Work that began during a fault must not last long after it.
 const STORAGE_MAX: Duration = Duration::from_secs(3);
-/// Length below which an object's bytes could also occur elsewhere in a file.
-const ROT_BYTES_MIN: usize = 24;
 /// So little that histories compact their files.
 const COMPACTION_BYTES_MIN: u64 = 1 << 10;

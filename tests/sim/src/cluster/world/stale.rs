@@ -12,6 +12,7 @@ use std::time::Duration;
 use shoal_core::cluster::set_aside::Ending;
 use shoal_core::replica::process_actor;
 use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::{Disk, set_aside};
 use shoal_storage::{CellId, StoreDone};
@@ -127,6 +128,26 @@ impl World {
         }
         let later = self.now + self.dice.millis((50, 500));
         self.agenda.plan(later, Event::Boot { node });
+    }
+
+    /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether there was a
+    /// copy.
+    pub fn rot(&mut self, node: usize, object: &Object) -> bool {
+        let bytes = shoal_storage::engine::inspect::packed(&object.encode());
+        let disk = self.hosts[node].disk.clone();
+        let mut found = false;
+        for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("rows")) {
+            let file = disk.bytes(&name);
+            let places = file
+                .windows(bytes.len())
+                .enumerate()
+                .filter(|(_, window)| window[0] == bytes[0] && *window == &bytes[..]);
+            for (at, _) in places.filter(|_| bytes.len() >= ROT_BYTES_MIN) {
+                disk.flip(&name, at + self.dice.index(bytes.len()), 3);
+                found = true;
+            }
+        }
+        found
     }
 
     pub(super) fn lose_rows(&mut self, node: usize) {
@@ -266,3 +287,6 @@ impl World {
         host.process.is_some() && host.still_until <= self.now && passes
     }
 }
+
+/// Length below which an object's bytes could also occur elsewhere in a file.
+const ROT_BYTES_MIN: usize = 24;
