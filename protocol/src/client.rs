@@ -237,6 +237,9 @@ pub enum ClientResponse {
     /// The response to a request about groups.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Group(Box<crate::group::GroupResponse>),
+    /// The time of a backup is stored.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    BackupRecorded,
 }
 
 impl ClientResponse {

@@ -139,6 +139,17 @@ impl Client {
         if let ClientResponse::RepairRate(rate) = response { Ok(rate) } else { Err(not_a("rate")) }
     }
 
+    /// Records that a backup of all keyspaces is complete. Nodes report `began_at` as
+    /// `shoal_last_backup_timestamp_seconds`; a time in the future counts as now.
+    ///
+    /// # Errors
+    /// `forbidden` without `read:*`, `unavailable`, `unknown`, or no node responded. The call can be repeated.
+    pub async fn record_backup(&self, began_at: WallTime) -> Result<(), Error> {
+        let request = ClientRequest::Cluster(ClusterRequest::RecordBackup(began_at));
+        let response = self.engine.cluster_request(request, Repeat::CountsOnce).await?;
+        if matches!(response, ClientResponse::BackupRecorded) { Ok(()) } else { Err(not_a("confirmation")) }
+    }
+
     /// Returns the storage quotas with their use, which lags behind writes by several seconds.
     ///
     /// # Errors

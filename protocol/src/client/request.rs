@@ -184,6 +184,10 @@ pub enum ClusterRequest {
     /// List or change storage quotas. Response: `Quotas`, after the change.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Quotas(crate::quota::QuotaRequest),
+    /// Record that a backup of all keyspaces, which began at this time, is complete. Response: `BackupRecorded`, once a
+    /// majority has stored it.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    RecordBackup(crate::time::WallTime),
 }
 
 /// A request about credentials.

@@ -97,6 +97,7 @@ impl Principal {
                 ClusterRequest::MemberViews
                 | ClusterRequest::Layouts
                 | ClusterRequest::WeighLayouts
+                | ClusterRequest::RecordBackup(_)
                 | ClusterRequest::Quotas(QuotaRequest::List)
                 | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
                 ClusterRequest::ChangeLayout(_)

@@ -83,6 +83,7 @@ impl Node {
             IntentCommand::SetRepairRate(_) => {
                 |node| ClientResponse::RepairRate(node.cluster.metadata.state().repair_rate())
             }
+            IntentCommand::RecordBackup(_) => |_| ClientResponse::BackupRecorded,
             IntentCommand::SetQuota { .. } => |node| ClientResponse::Quotas(node.cluster.quotas.report()),
             IntentCommand::Set { .. }
             | IntentCommand::Remove(_)

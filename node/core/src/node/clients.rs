@@ -171,6 +171,9 @@ impl Node {
             ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
             ClusterRequest::SetRepairRate(rate) => self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out),
+            ClusterRequest::RecordBackup(began_at) => {
+                self.intend(now, waiting, IntentCommand::RecordBackup(began_at.min(now.wall)), out);
+            }
             ClusterRequest::Quotas(QuotaRequest::List) => {
                 respond(tag, Ok(ClientResponse::Quotas(self.cluster.quotas.report())), out)
             }

@@ -51,7 +51,11 @@ const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     use KeyspaceRequest::{Drop, Indexes, Set};
     if matches!(request, ClientRequest::Keyspace(Indexes { request: IndexRequest::List, .. })) {
         Some(REPORT_INTERVAL)
-    } else if matches!(request, ClientRequest::Keyspace(Indexes { .. } | Set { .. } | Drop { .. })) {
+    } else if matches!(
+        request,
+        ClientRequest::Keyspace(Indexes { .. } | Set { .. } | Drop { .. })
+            | ClientRequest::Cluster(ClusterRequest::RecordBackup(_))
+    ) {
         Some(KEYSPACE_CHANGE_INTERVAL)
     } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
         Some(WEIGHING_INTERVAL)

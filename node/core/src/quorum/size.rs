@@ -77,6 +77,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Limits(_)
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
+        | ClientResponse::BackupRecorded
         | ClientResponse::Indexes(_)
         | ClientResponse::Group(_)
         | ClientResponse::Quotas(_)

@@ -88,6 +88,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("replica_requests_waiting".into(), self.stores.waiting_count as u64),
             ("keyspaces".into(), self.view.metadata.keyspaces().len() as u64),
             ("stores".into(), u64::from(self.stores.count)),
+            ("last_backup_timestamp_seconds".into(), self.view.metadata.state().last_backup().0 / 1_000),
             ("layouts".into(), self.view.metadata.layouts().len() as u64),
             ("lost_votes_partitions".into(), self.view.rebalancing.lost_votes().partitions.len() as u64),
             ("gossip_health".into(), u64::from(self.view.gossip.health())),

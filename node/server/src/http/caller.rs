@@ -173,6 +173,7 @@ fn may_write(request: &ClientRequest) -> bool {
                 ClusterRequest::ChangeLayout(_)
                     | ClusterRequest::Drain { .. }
                     | ClusterRequest::SetRepairRate(_)
+                    | ClusterRequest::RecordBackup(_)
                     | ClusterRequest::Quotas(QuotaRequest::Set { .. })
             )
         }

@@ -78,7 +78,16 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         let (partitions, keyspace) = (plural(saved.whole_partitions, "partition"), &saved.keyspace);
         note(format_args!("note: saved {partitions} of `{keyspace}` whole; {WHY_WHOLE}"));
     }
-    check_nothing_left_out(&backup.left_out)
+    check_nothing_left_out(&backup.left_out)?;
+
+    // A token that may not record the backup has not seen all keyspaces either.
+    if args.keyspaces.is_empty()
+        && let Err(error) = client.record_backup(WallTime(backup.began_at)).await
+        && error.code() != "forbidden"
+    {
+        note(format_args!("warning: the backup is complete, but the cluster's metrics may not show it: {error}"));
+    }
+    Ok(())
 }
 
 impl Args {

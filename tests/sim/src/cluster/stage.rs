@@ -21,7 +21,7 @@ use shoal_protocol::index::{IndexRequest, IndexSpec};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::quota::{QuotaInfo, QuotaRequest};
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
 
 use super::Sim;
@@ -291,6 +291,14 @@ impl Stage {
     /// The node's response to the last of several attempts.
     pub fn set_repair_rate(&mut self, node: usize, rate: RateOverride) -> Result<(), RequestError> {
         self.response_to(node, &ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate))).map(drop)
+    }
+
+    /// Records the time of a backup through a node.
+    ///
+    /// # Errors
+    /// The node's response to the last of several attempts.
+    pub fn record_backup(&mut self, node: usize, began_at: WallTime) -> Result<(), RequestError> {
+        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::RecordBackup(began_at))).map(drop)
     }
 
     /// Lists or changes storage quotas through a node.

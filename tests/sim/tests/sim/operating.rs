@@ -1,9 +1,24 @@
 //! What an operator sees of long and of failing repairs, and the rate limit of a running cluster.
 
 use shoal_protocol::healing::RateOverride;
+use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::Act::{Boot, Crash, Hear, Hush, Wipe};
 use shoal_sim::cluster::faults::Talk;
 use shoal_sim::cluster::stage::{Stage, USUAL};
+
+#[test]
+fn the_time_of_the_last_backup_replaces_a_wrong_one_and_outlasts_a_lost_disk() {
+    let mut stage = Stage::new(3);
+    stage.record_backup(0, WallTime(u64::MAX)).unwrap();
+    assert!(stage.sum("last_backup_timestamp_seconds") < u64::MAX / 1_000);
+    stage.record_backup(2, WallTime(7_000)).unwrap();
+
+    for act in [Crash(0), Crash(1), Wipe(2), Boot(0), Boot(1), Boot(2)] {
+        stage.act(act);
+    }
+    stage.pause(30);
+    assert_eq!(stage.sum("last_backup_timestamp_seconds"), 3 * 7);
+}
 
 #[test]
 fn a_slow_rebuild_shows_its_progress_without_a_warning_and_follows_a_new_rate() {

@@ -19,7 +19,7 @@ use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::time::Hlc;
+use shoal_protocol::time::{Hlc, WallTime};
 
 use super::credentials::Credentials;
 use super::founding::{Founding, Proposal, ProposalId};
@@ -65,6 +65,7 @@ struct WireState {
     limits: BTreeMap<String, (u64, TenantLimits)>,
     revoked: Vec<CredentialId>,
     repair_rate: (u64, RateOverride),
+    last_backup: (u64, WallTime),
     policy: (u64, String),
     #[serde(default, skip_serializing_if = "Stability::is_empty")]
     stability: Stability,
@@ -116,6 +117,7 @@ pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
         limits: state.credentials.limits.clone(),
         revoked: state.credentials.revoked.read().into_iter().collect(),
         repair_rate: state.repair_rate,
+        last_backup: state.last_backup,
         policy: state.policy.clone(),
         stability: state.stability.clone(),
     };
@@ -165,6 +167,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
             revoked: set(wire.revoked),
         },
         repair_rate: wire.repair_rate,
+        last_backup: wire.last_backup,
         policy: wire.policy,
         stability: wire.stability,
     };

@@ -21,7 +21,7 @@ use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
 use shoal_protocol::quota::QuotaScope;
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 
 use super::indexes::{IndexChange, IndexCommand};
 use super::majority::MajorityWait;
@@ -55,6 +55,7 @@ pub enum IntentCommand {
     SetPolicy(String),
     Revoke(CredentialId),
     SetRepairRate(RateOverride),
+    RecordBackup(WallTime),
     Index(IndexCommand),
     /// Set or remove a storage quota, in the name of this node's store.
     SetQuota {
@@ -76,6 +77,7 @@ impl IntentCommand {
                 | Self::SetLimits(..)
                 | Self::SetPolicy(_)
                 | Self::SetRepairRate(_)
+                | Self::RecordBackup(_)
                 | Self::Index(_)
                 | Self::SetQuota { .. }
         )
@@ -164,6 +166,8 @@ enum Sought {
     Accepted(Vec<Actor>),
     /// The rate of repair, at this revision or a later one.
     RepairRate(u64),
+    /// The time of the last backup, at this revision or a later one.
+    LastBackup(u64),
     /// The policy, at this revision or a later one.
     Policy(u64),
     Index(IndexChange),
@@ -187,6 +191,7 @@ impl Sought {
             Self::Quota(keyspace, stamp) => return state.has_quota_change(*keyspace, *stamp),
             Self::Index(change) => return change.is_in(&state.keyspaces),
             Self::RepairRate(revision) => return state.repair_rate.0 >= *revision,
+            Self::LastBackup(revision) => return state.last_backup.0 >= *revision,
             Self::Policy(revision) => return state.policy.0 >= *revision,
             Self::Credential(id) => {
                 return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
@@ -309,6 +314,10 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         IntentCommand::Revoke(id) => {
             state.credentials.revoke(id)?;
             Ok(Sought::Revocation(id))
+        }
+        IntentCommand::RecordBackup(began_at) => {
+            state.last_backup = (state.last_backup.0.saturating_add(1), began_at);
+            Ok(Sought::LastBackup(state.last_backup.0))
         }
         IntentCommand::SetRepairRate(rate) => {
             check_rate(rate.bytes_per_s, BYTES_PER_S_MIN, "bytes")?;

@@ -19,6 +19,7 @@ use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, MetadataId, NodeId, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, StoreMark};
 use shoal_protocol::peer::StoreGeneration;
+use shoal_protocol::time::WallTime;
 
 use super::credentials::Credentials;
 use super::encoding;
@@ -54,6 +55,8 @@ pub struct MetadataState {
     pub(super) credentials: Credentials,
     /// The number of changes of the rate, and its last value. The greater pair wins a join.
     pub(super) repair_rate: (u64, RateOverride),
+    /// The same for the start of the last backup. A maximum of times would keep that of a wrong clock for ever.
+    pub(super) last_backup: (u64, WallTime),
     /// The same for the access policy.
     pub(super) policy: (u64, String),
     pub(super) stability: Stability,
@@ -85,6 +88,7 @@ impl MetadataState {
         self.keyspaces.join(&other.keyspaces);
         self.credentials.join(&other.credentials);
         self.repair_rate = self.repair_rate.max(other.repair_rate);
+        self.last_backup = self.last_backup.max(other.last_backup);
         if other.policy > self.policy {
             self.policy.clone_from(&other.policy);
         }
@@ -216,6 +220,12 @@ impl MetadataState {
         self.repair_rate.1
     }
 
+    /// Returns when the last backup of all keyspaces began; 0 before the first one.
+    #[must_use]
+    pub const fn last_backup(&self) -> WallTime {
+        self.last_backup.1
+    }
+
     #[must_use]
     pub const fn stability(&self) -> &Stability {
         &self.stability
@@ -313,6 +323,7 @@ mod tests {
             (7, _) => {
                 let rate = RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
                 state.repair_rate = (state.repair_rate.0 + 1, rate);
+                state.last_backup = (state.last_backup.0 + 1, WallTime(step));
                 state.set_policy(&format!(r#"{{"anonymous": ["read:k{step}"]}}"#)).unwrap();
             }
             (8, _) => {

@@ -132,7 +132,8 @@ fn after_cluster(last: &ClusterRequest) -> Option<ClusterRequest> {
         ClusterRequest::WeighLayouts => ClusterRequest::Repair,
         ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
         ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
-        ClusterRequest::SetRepairRate(_) => ClusterRequest::Quotas(QuotaRequest::List),
+        ClusterRequest::SetRepairRate(_) => ClusterRequest::RecordBackup(WallTime(1)),
+        ClusterRequest::RecordBackup(_) => ClusterRequest::Quotas(QuotaRequest::List),
         ClusterRequest::Quotas(QuotaRequest::List) => {
             ClusterRequest::Quotas(QuotaRequest::Set { scope: "app".parse().unwrap(), bytes: None })
         }

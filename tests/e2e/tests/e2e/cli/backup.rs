@@ -67,6 +67,20 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
 }
 
 #[test]
+fn only_a_backup_of_all_keyspaces_counts_as_the_last_backup() {
+    let dev = Dev::start_one();
+    let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
+    let shows = |seconds: u64| run("status --json").contains(&format!("\"last_backup_timestamp_seconds\":{seconds}"));
+    run("backup init some");
+    run("backup create some --jobs 32 --keyspace app");
+    assert!(shows(0));
+
+    run("backup init all");
+    let backup: serde_json::Value = serde_json::from_str(&run("backup create all --jobs 32 --json")).unwrap();
+    assert!(shows(backup["began_at"].as_u64().unwrap() / 1_000));
+}
+
+#[test]
 fn an_export_of_a_large_partition_does_not_follow_keys_that_are_added_ahead_of_it() {
     let dev = Dev::start_one();
     dev.run(&["import", "app", &dev.place.write("long.ndjson", &counters("long", 25_000))]).ok();
