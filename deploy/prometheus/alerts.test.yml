@@ -109,6 +109,111 @@ tests:
               summary: "n1 has a partition that was not equal to another replica for 6h 1m 0s"
               runbook: docs/metrics.md
 
+  - name: a member that service discovery has dropped is reported, and one that is down is not reported twice
+    interval: 1m
+    input_series:
+      - { series: 'shoal_members{instance="n1"}', values: "3x30" }
+      - { series: 'shoal_members_reachable{instance="n1"}', values: "3x9 2x20" }
+      - { series: 'up{job="shoal", instance="n3"}', values: "1x9 0x9 stale" }
+    alert_rule_test:
+      - { alertname: ShoalMemberUnreachable, eval_time: 9m }
+      - { alertname: ShoalMemberUnreachable, eval_time: 19m }
+      - alertname: ShoalMemberUnreachable
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations: { summary: "no node reaches all members; `shoal members` names the missing ones", runbook: docs/runbooks/lost-node.md }
+
+  - name: a disk that refuses writes from minute 490 on is reported hours before, and a steady one is not
+    interval: 1m
+    input_series:
+      - { series: 'shoal_disk_free_bytes{instance="n1"}', values: "1000-2x490" }
+      - { series: 'shoal_disk_free_bytes{instance="n2"}', values: "300x490" }
+      - { series: 'shoal_disk_size_bytes{instance="n1"}', values: "1000x490" }
+      - { series: 'shoal_disk_size_bytes{instance="n2"}', values: "1000x490" }
+      - { series: 'shoal_disk_reserve_bytes{instance="n1"}', values: "10x490" }
+      - { series: 'shoal_disk_reserve_bytes{instance="n2"}', values: "10x490" }
+    alert_rule_test:
+      - { alertname: ShoalDiskFillingUp, eval_time: 285m }
+      - alertname: ShoalDiskFillingUp
+        eval_time: 300m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: n1 }
+            exp_annotations: { summary: "n1 will refuse writes within four hours if its disk keeps filling", runbook: docs/runbooks/full-disk.md }
+      - { alertname: ShoalDiskSpaceLow, eval_time: 410m }
+      - alertname: ShoalDiskSpaceLow
+        eval_time: 430m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: n1 }
+            exp_annotations: { summary: "n1 has less than 15% of its disk left for writes", runbook: docs/runbooks/full-disk.md }
+
+  - name: lasting lack of memory and repeated restarts are reported, but not a peak or one restart
+    interval: 1m
+    input_series:
+      - { series: 'shoal_memory_resident_bytes{instance="n1"}', values: "95 95 50x7 95x10" }
+      - { series: 'shoal_memory_limit_bytes{instance="n1"}', values: "100x20" }
+      - { series: 'shoal_start_time_seconds{instance="n1"}', values: "0x9 600 _ 720 _ 840x5" }
+    alert_rule_test:
+      - { alertname: ShoalMemoryHigh, eval_time: 1m }
+      - { alertname: ShoalMemoryHigh, eval_time: 9m }
+      - alertname: ShoalMemoryHigh
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: n1 }
+            exp_annotations: { summary: "n1 uses more than 90% of its memory", runbook: docs/sizing.md }
+      - { alertname: ShoalNodeRestarts, eval_time: 11m }
+      - alertname: ShoalNodeRestarts
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: n1 }
+            exp_annotations: { summary: "n1 keeps restarting", runbook: docs/metrics.md }
+
+  - name: a certificate is reported two weeks before it expires
+    interval: 1m
+    input_series:
+      - { series: 'shoal_certificate_expiry_timestamp_seconds{instance="n1", certificate="https"}', values: "1209900x10" }
+    alert_rule_test:
+      - { alertname: ShoalCertificateExpiring, eval_time: 4m }
+      - alertname: ShoalCertificateExpiring
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: n1, certificate: https }
+            exp_annotations: { summary: "the https certificate of n1 has less than 14 days left", runbook: docs/runbooks/own-certificates.md }
+
+  - name: a certificate pages three days before it expires, until it is renewed
+    interval: 1m
+    input_series:
+      - { series: 'shoal_certificate_expiry_timestamp_seconds{instance="n1", certificate="https"}', values: "259500x7 7776000" }
+    alert_rule_test:
+      - { alertname: ShoalCertificateNearlyExpired, eval_time: 4m }
+      - { alertname: ShoalCertificateNearlyExpired, eval_time: 8m }
+      - alertname: ShoalCertificateNearlyExpired
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: n1, certificate: https }
+            exp_annotations: { summary: "the https certificate of n1 has less than 3 days left", runbook: docs/runbooks/own-certificates.md }
+
+  - name: a missing or late backup is reported until the next one, whatever a new node says
+    interval: 5m
+    input_series:
+      - { series: 'shoal_last_backup_timestamp_seconds{instance="n1"}', values: "0x361 900x8 111000x5" }
+      - { series: 'shoal_last_backup_timestamp_seconds{instance="n2"}', values: "0x375" }
+    alert_rule_test:
+      - { alertname: ShoalBackupLate, eval_time: 30h12m }
+      - { alertname: ShoalBackupLate, eval_time: 31h }
+      - alertname: ShoalBackupLate
+        eval_time: 30h20m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations: { summary: "the last backup began more than 30 hours ago", runbook: docs/runbooks/restoring.md }
+      - { alertname: ShoalNoBackup, eval_time: 29h }
+      - { alertname: ShoalNoBackup, eval_time: 31h }
+      - alertname: ShoalNoBackup
+        eval_time: 30h5m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations: { summary: "the cluster has never been backed up", runbook: docs/runbooks/restoring.md }
+
   - name: an upgrade may take a day
     interval: 5m
     input_series:

@@ -62,6 +62,79 @@ groups:
           summary: "one {{ $labels.operation }} in a hundred waits for its quorum for more than {{ $value | humanizeDuration }}"
           runbook: docs/metrics.md
 
+      # With service discovery, a node that is gone has no `up`.
+      - alert: ShoalMemberUnreachable
+        expr: min(shoal_members - shoal_members_reachable) > 0 unless on () up{job="shoal"} == 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "no node reaches all members; `shoal members` names the missing ones"
+          runbook: docs/runbooks/lost-node.md
+
+      - alert: ShoalNodeRestarts
+        expr: changes(shoal_start_time_seconds[30m]) >= 3
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting"
+          runbook: docs/metrics.md
+
+      # The first writes are refused at twice the reserve.
+      - alert: ShoalDiskSpaceLow
+        expr: shoal_disk_free_bytes - 2 * shoal_disk_reserve_bytes < 0.15 * shoal_disk_size_bytes
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has less than 15% of its disk left for writes"
+          runbook: docs/runbooks/full-disk.md
+
+      - alert: ShoalDiskFillingUp
+        expr: |
+          shoal_disk_free_bytes - 2 * shoal_disk_reserve_bytes < 0.4 * shoal_disk_size_bytes
+            and predict_linear(shoal_disk_free_bytes[1h], 4 * 3600) < 2 * shoal_disk_reserve_bytes
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} will refuse writes within four hours if its disk keeps filling"
+          runbook: docs/runbooks/full-disk.md
+
+      - alert: ShoalMemoryHigh
+        expr: shoal_memory_resident_bytes > 0.9 * shoal_memory_limit_bytes
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90% of its memory"
+          runbook: docs/sizing.md
+
+      - alert: ShoalCertificateExpiring
+        expr: shoal_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: ticket }
+        annotations:
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} has less than 14 days left"
+          runbook: docs/runbooks/own-certificates.md
+
+      - alert: ShoalCertificateNearlyExpired
+        expr: shoal_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+        labels: { severity: page }
+        annotations:
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} has less than 3 days left"
+          runbook: docs/runbooks/own-certificates.md
+
+      # For daily backups that take up to six hours. Lower it if yours are more frequent.
+      - alert: ShoalBackupLate
+        expr: time() - max(shoal_last_backup_timestamp_seconds > 0) > 30 * 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: "the last backup began more than 30 hours ago"
+          runbook: docs/runbooks/restoring.md
+
+      - alert: ShoalNoBackup
+        expr: max(shoal_last_backup_timestamp_seconds) == 0
+        for: 30h
+        labels: { severity: ticket }
+        annotations:
+          summary: "the cluster has never been backed up"
+          runbook: docs/runbooks/restoring.md
+
       - alert: ShoalDiskNearlyFull
         expr: shoal_disk_low == 1
         labels: { severity: page }

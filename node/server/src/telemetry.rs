@@ -1,5 +1,6 @@
-//! Telemetry: request latencies, traces and the audit log. `crate::http` serves the metrics.
+//! Telemetry: request latencies, resources, traces and the audit log. `crate::http` serves the metrics.
 
 pub(crate) mod audit;
 pub(crate) mod request_times;
+pub(crate) mod resources;
 pub(crate) mod tracer;

@@ -12,6 +12,7 @@
 //! Invariant: TLS accepts connections without a client certificate. The code that serves `shoal-peer`
 //! requires one (`PeerIdentity`).
 
+pub(crate) mod current;
 mod files;
 pub mod https_certificate;
 mod short_chains;
@@ -196,6 +197,8 @@ pub(crate) struct NodeTls {
     pub(crate) gossip_client: Arc<QuicClientConfig>,
     /// The hash of the CA, for clients.
     pub(crate) ca_pin: String,
+    /// The certificate that all three present.
+    pub(crate) certificate: Arc<CertifiedKey>,
 }
 
 impl NodeTls {
@@ -204,13 +207,14 @@ impl NodeTls {
     pub(crate) fn new(identity: &NodeIdentity, web: Arc<WebCertificates>) -> Result<Self, TlsError> {
         let CertificateBundle { own, roots, pin: ca_pin } = identity.bundle()?;
         let key = provider().key_provider.load_private_key(own.key.clone_key()).map_err(TlsError::new)?;
-        let shown = CertificateResolver { own: Arc::new(CertifiedKey::new(own.chain.clone(), key)), web };
+        let certificate = Arc::new(CertifiedKey::new(own.chain.clone(), key));
+        let shown = CertificateResolver { own: Arc::clone(&certificate), web };
         let dials = |alpn| {
             let own = Issued { chain: own.chain.clone(), key: own.key.clone_key() };
             dialer_config(Arc::clone(&roots), Some(own), alpn)
         };
         let (peer_client, gossip_client) = (dials(ALPN_PEER)?, dials(ALPN_GOSSIP)?);
-        Ok(Self { server: server_config(roots, shown)?, peer_client, gossip_client, ca_pin })
+        Ok(Self { server: server_config(roots, shown)?, peer_client, gossip_client, ca_pin, certificate })
     }
 }
 

@@ -52,12 +52,17 @@ pub(super) async fn metrics(caller: HttpCaller) -> Result<Response, Problem> {
     let site = &caller.site;
     let metrics = site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
     let mut counted = Registry::with_prefix(PREFIX);
-    let mut text = String::new();
     counted.register_collector(Box::new(NodeCollector(metrics)));
-    encode_registry(&mut text, &site.measured)
-        .and_then(|()| encode_registry(&mut text, &counted))
-        .and_then(|()| encode_eof(&mut text))
-        .map_err(Problem::damaged)?;
+
+    // Collectors ask the filesystem, for which the event loop must not wait.
+    let measured = Arc::clone(&site.measured);
+    let encoding = caller.beside(usize::MAX, move || {
+        let mut text = String::new();
+        encode_registry(&mut text, &measured)?;
+        encode_registry(&mut text, &counted)?;
+        encode_eof(&mut text).map(|()| text)
+    });
+    let text = encoding.await?.map_err(Problem::damaged)?;
     Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
 }
 

@@ -11,7 +11,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rustls::ServerConfig as TlsConfig;
-use rustls::server::ResolvesServerCert;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -20,8 +21,9 @@ use super::listener::CountedStream;
 use super::routes::HttpConnection;
 use crate::config::ServerConfig;
 use crate::limits::time_shares::Stepped;
+use crate::tls::current::CurrentCertificates;
 use crate::tls::https_certificate::{HttpsAuthority, self_issued};
-use crate::tls::{TlsError, provider};
+use crate::tls::{NODE_SERVER_NAME, TlsError, provider};
 
 /// Recognizes TLS connections, and performs their handshakes.
 #[derive(Clone)]
@@ -41,9 +43,13 @@ impl Secure {
     ///
     /// # Errors
     /// `TlsError::File` if the configured files do not contain a certificate with its key.
-    pub(crate) fn new(config: &ServerConfig, listen: SocketAddr) -> Result<Self, TlsError> {
+    pub(crate) fn new(
+        config: &ServerConfig,
+        listen: SocketAddr,
+        current: Arc<CurrentCertificates>,
+    ) -> Result<Self, TlsError> {
         let builder = TlsConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let shown = certificates(config, listen)?;
+        let shown = Arc::new(ByServerName { https: certificates(config, listen, &current)?, current });
         let mut tls = builder.map_err(TlsError::new)?.with_no_client_auth().with_cert_resolver(shown);
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self(TlsAcceptor::from(Arc::new(tls))))
@@ -104,14 +110,33 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for FlushedFirst<S> {
     }
 }
 
+/// Shows the certificate of QUIC to a client that asks for its name, so that the pin of a `shoal://` URL also verifies HTTPS.
+#[derive(Debug)]
+struct ByServerName {
+    https: Arc<dyn ResolvesServerCert>,
+    current: Arc<CurrentCertificates>,
+}
+
+impl ResolvesServerCert for ByServerName {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if hello.server_name() == Some(NODE_SERVER_NAME) { self.current.node() } else { self.https.resolve(hello) }
+    }
+}
+
 /// Returns the source of certificates for a node with this configuration. Must be called on the node's thread,
 /// where a task then watches the files.
 ///
 /// # Errors
 /// `TlsError::File` if the configured files do not contain a certificate with its key.
-fn certificates(config: &ServerConfig, listen: SocketAddr) -> Result<Arc<dyn ResolvesServerCert>, TlsError> {
+fn certificates(
+    config: &ServerConfig,
+    listen: SocketAddr,
+    current: &CurrentCertificates,
+) -> Result<Arc<dyn ResolvesServerCert>, TlsError> {
     if let Some(files) = &config.web.certificate {
-        return Ok(files.follow()?);
+        let followed = files.follow()?;
+        current.follow_https(&followed);
+        return Ok(followed);
     }
     let authority = HttpsAuthority::derive(config.secrets_or_public().first())?;
     let advertised = config.advertise_client.iter().chain(&config.advertise_peer).map(String::as_str);
@@ -152,7 +177,7 @@ mod tests {
         roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
         let tls = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
         let tls = TlsConnector::from(Arc::new(tls.with_root_certificates(roots).with_no_client_auth()));
-        (Secure::new(&config.resolve().unwrap(), address).unwrap(), tls)
+        (Secure::new(&config.resolve().unwrap(), address, Arc::default()).unwrap(), tls)
     }
 
     #[tokio::test]

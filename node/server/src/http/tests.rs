@@ -26,7 +26,7 @@ fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
     let config = Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Settings::default() };
     let config = config.resolve().unwrap();
     let setup = HttpSetup {
-        secure: Secure::new(&config, address).unwrap(),
+        secure: Secure::new(&config, address, Arc::default()).unwrap(),
         access,
         files: Files::built_in(),
         measured: Registry::default(),

@@ -1,4 +1,4 @@
-//! Finds out how much memory this process can use: that of the machine, or less in a container.
+//! Finds out how much memory this process uses, and can use: that of the machine, or less in a container.
 //!
 //! Source: the Linux kernel's documentation of control groups (`memory.max` and `memory.high` in version 2, `memory.limit_in_bytes`
 //! and `memory.stat` in version 1) and of /proc/meminfo. Units: bytes.
@@ -11,6 +11,11 @@ pub(crate) fn available_bytes() -> Option<u64> {
     let root = Path::new("/");
     let limits = [address_space(), machine(root)].into_iter().flatten().chain(groups(root));
     limits.min()
+}
+
+/// Returns the resident memory of this process; `None` without Linux.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    bytes_in(Path::new("/proc/self/status"), "VmRSS:")
 }
 
 /// Returns the limit of `ulimit -v`, without the address space that the program, its threads and its allocator
@@ -27,9 +32,13 @@ fn address_space() -> Option<u64> {
 }
 
 fn machine(root: &Path) -> Option<u64> {
-    let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
-    let kib: u64 =
-        text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.trim().strip_suffix(" kB")?.parse().ok()?;
+    bytes_in(&root.join("proc/meminfo"), "MemTotal:")
+}
+
+/// Reads a line such as `MemTotal: 2048 kB`.
+fn bytes_in(file: &Path, label: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let kib: u64 = text.lines().find_map(|line| line.strip_prefix(label))?.trim().strip_suffix(" kB")?.parse().ok()?;
     Some(kib << 10)
 }
 

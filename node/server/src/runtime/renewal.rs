@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::event_loop::Control;
 use crate::quic::endpoint::{self, Sides};
+use crate::tls::current::CurrentCertificates;
 use crate::tls::web_certificate::WebCertificates;
 use crate::tls::{NodeIdentity, NodeTls, TlsError};
 
@@ -41,6 +42,8 @@ pub(crate) struct Renewal {
     pub(crate) identity: NodeIdentity,
     /// The certificates for browsers, which are derived from the secret.
     pub(crate) web: Arc<WebCertificates>,
+    /// Gets each certificate that is loaded.
+    pub(crate) current: Arc<CurrentCertificates>,
     /// The receive window of the node's socket.
     pub(crate) window_bytes: u32,
 }
@@ -53,6 +56,7 @@ impl Renewal {
     /// Creates the QUIC settings, and the hash of the certificate authority for clients.
     pub(crate) fn sides(&self) -> Result<(Sides, String), TlsError> {
         let tls = NodeTls::new(&self.identity, Arc::clone(&self.web))?;
+        self.current.set_node(Arc::clone(&tls.certificate));
         Ok((endpoint::sides(&tls, self.window_bytes), tls.ca_pin))
     }
 }

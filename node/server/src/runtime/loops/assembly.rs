@@ -36,6 +36,8 @@ use crate::runtime::server::{Facts, StartError, system};
 use crate::runtime::shared_node::SharedNode;
 use crate::runtime::sockets::{LoopSockets, Sockets};
 use crate::telemetry::audit::Audit;
+use crate::telemetry::resources::ResourceCollector;
+use crate::tls::current::CurrentCertificates;
 use crate::tls::web_certificate::WebCertificates;
 use crate::tls::{NodeIdentity, provider};
 
@@ -63,7 +65,8 @@ pub(super) fn assemble(
     let (storage, recovered, has_set_aside) = open_storage(&config, identity.node, &mut entropy, &commits)?;
 
     let certificates = Arc::new(WebCertificates::new(identity.secrets.clone(), provider()));
-    let renewal = Renewal { identity: identity.clone(), web: Arc::clone(&certificates), window_bytes };
+    let renewal =
+        Renewal { identity: identity.clone(), web: Arc::clone(&certificates), current: Arc::default(), window_bytes };
     let (sides, ca_pin) = renewal.sides()?;
     let open = |(id, (sockets, runtime))| open_network(WorkerId(id), sockets, runtime, &sides, &identity);
     let networks =
@@ -77,7 +80,9 @@ pub(super) fn assemble(
     loop_times.register(&mut measured);
     let audit = Audit::new(config.access.auth, &mut measured);
     resources.request_times.register(&mut measured);
-    let http = HttpServer::new(http_setup(&config, local_address, measured)?, web.clone());
+    measured.register_collector(Box::new(ResourceCollector::new(&config, Arc::clone(&renewal.current))));
+    let http =
+        HttpServer::new(http_setup(&config, local_address, measured, Arc::clone(&renewal.current))?, web.clone());
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
 
     let (clock, boot_nonce, mut effects) = (Clock::start(), entropy.next_u64(), Vec::new());
@@ -160,10 +165,15 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64, has_set_asi
     }
 }
 
-fn http_setup(config: &ServerConfig, address: SocketAddr, measured: Registry) -> Result<http::HttpSetup, StartError> {
+fn http_setup(
+    config: &ServerConfig,
+    address: SocketAddr,
+    measured: Registry,
+    certificates: Arc<CurrentCertificates>,
+) -> Result<http::HttpSetup, StartError> {
     Ok(http::HttpSetup {
         files: web_files(config)?,
-        secure: Secure::new(config, address)?,
+        secure: Secure::new(config, address, certificates)?,
         access: config.access.clone(),
         measured,
         connections_max: config.limits.load.connections_max,

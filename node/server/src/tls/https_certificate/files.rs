@@ -133,7 +133,7 @@ impl Followed {
         }
     }
 
-    fn shown(&self) -> Arc<CertifiedKey> {
+    pub(crate) fn shown(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.shown.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
