@@ -115,7 +115,7 @@ class Servers:
         self.processes[index] = None
 
     def url(self, index):
-        command = [self.binary, "connect-info", "--config", f"node{index}.toml"]
+        command = [self.binary, "connect-info", "--offline", "--config", f"node{index}.toml"]
         return subprocess.run(command, cwd=self.directory, stdout=subprocess.PIPE, check=True).stdout.decode().strip()
 
     def begin(self, *arguments, index=0, **options):

@@ -63,6 +63,24 @@ class Lossy(httpx.HTTPTransport):
         return response
 
 
+class ClusterUrl(unittest.IsolatedAsyncioTestCase):
+    async def test_the_url_of_native_clients_works_while_its_first_node_is_gone(self) -> None:
+        url = servers.url(0).replace("//", "//127.0.0.1:1,")
+        with Client(url, token=token, timeout=TIMEOUT) as blocking:
+            async with AsyncClient(url, token=token, timeout=TIMEOUT) as awaiting:
+                blocking._cluster.node = awaiting._cluster.node = 0
+                blocking.put("app/pinned/key", 1)
+                self.assertEqual((await awaiting.get("app/pinned/key")).value, 1)
+
+    def test_a_node_with_another_ca_is_untrusted(self) -> None:
+        with Client(servers.url(0)[:-64] + "0" * 64, token=token, timeout=TIMEOUT) as shoal:
+            self.assertRaisesRegex(ShoalError, "untrusted", shoal.keyspaces)
+
+    def test_a_malformed_url_is_refused(self) -> None:
+        for url in "shoal://a/", "shoal://a,/?PIN", "shoal://me@a/?PIN", "shoal://a:99999/?PIN", "shoal://a/?PIN&token=x":
+            self.assertRaisesRegex(ShoalError, "config", Client, url.replace("PIN", "ca=sha256:" + "0" * 64))
+
+
 class Blocking(unittest.TestCase):
     def setUp(self) -> None:
         self.shoal = self.connect()

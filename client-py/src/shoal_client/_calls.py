@@ -21,6 +21,7 @@ import httpx
 
 from ._data import Json, Keyspace, Written, decode_json
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
+from ._pin import NODE_NAME, PinnedCa, parse_cluster_url
 
 T = TypeVar("T")
 
@@ -137,9 +138,12 @@ class Cluster:
     """The nodes of a client, and its session."""
 
     def __init__(self, urls: str | Sequence[str], token: str | None, timeout: float) -> None:
+        self.pin: PinnedCa | None = None
+        if isinstance(urls, str) and urls.startswith("shoal://"):
+            urls, self.pin = parse_cluster_url(urls)
         self.urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
         if not self.urls or not all(re.fullmatch(r"https?://(\[[\w:.]+]|[\w.-]+)(:\d{1,5})?(/[\w./-]*)?", url) for url in self.urls):
-            raise ShoalError("config", f"invalid URLs {urls!r}: each must have the form http://HOST:PORT or https://HOST:PORT")
+            raise ShoalError("config", f"invalid URLs {urls!r}: give one shoal:// URL, or some of the form http://HOST:PORT or https://HOST:PORT")
         if not isinstance(timeout, (int, float)) or not 0 < timeout <= TIMEOUT_MAX_SECONDS:
             raise ShoalError("config", f"invalid timeout {timeout}: it must be positive, and at most {TIMEOUT_MAX_SECONDS} seconds")
         if token and not re.fullmatch(r"[!-~]+", token.strip()):
@@ -168,7 +172,7 @@ class Cluster:
                 params={name: value for name, value in request.parameters.items() if value is not None},
                 headers={**self.headers, **request.headers},
                 content=request.body,
-                extensions={"timeout": httpx.Timeout(seconds).as_dict()},
+                extensions={"timeout": httpx.Timeout(seconds).as_dict(), "sni_hostname": NODE_NAME if self.pin else None},
             )
         except (httpx.InvalidURL, UnicodeError) as error:
             raise ShoalError("config", f"invalid request: {error}") from error
@@ -337,7 +341,7 @@ class Failure:
         if isinstance(response, httpx.LocalProtocolError):
             return Failure(ShoalError("config", f"invalid request: {response}"))
         if isinstance(response, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(response):
-            return Failure(ShoalError("untrusted", f"{response}; pass as `ca` the file that `shoal connect-info --ca` prints"))
+            return Failure(ShoalError("untrusted", f"{response}; use the URL that `shoal connect-info` prints, or pass the right `ca`"))
         if isinstance(response, httpx.RequestError):
             is_unsent = isinstance(response, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError))
             code = "timeout" if isinstance(response, httpx.TimeoutException) and not is_unsent else "connect"

@@ -27,9 +27,12 @@ T = TypeVar("T")
 
 
 class Client(Methods):
-    """A client of the nodes at `urls`, such as `"http://n1:7400,http://n2:7400"`. Threads can share it.
+    """A client of the cluster with the `shoal://` URL that `shoal connect-info` prints. Threads can share it.
 
-    `ca` is the file that `shoal connect-info --ca` prints. `timeout` is the longest duration of a call in seconds, retries included.
+    `timeout` is the longest duration of a call in seconds, retries included.
+
+    `urls` can also name nodes or proxies, as in `"https://n1:7400,https://n2:7400"`. The rest applies only to such URLs.
+    `ca` is the file that `shoal connect-info --ca` prints.
     The proxies of the environment are used, except for loopback addresses and for `http://` with a token. A `transport` replaces the
     client's own connections; it must not limit their number, because each watch keeps one.
     """
@@ -129,7 +132,7 @@ class Client(Methods):
         lease._check()
 
     def _open(self) -> None:
-        self._http = Connections(self._options)
+        self._http = Connections(self._options, self._cluster.pin)
         self._keepers: dict[Lease, threading.Thread] = {}
         # This also runs when the program exits without `close`.
         finalize(self, _join_releases, self._keepers)
@@ -281,7 +284,7 @@ class AsyncClient(Methods):
             self._pid, self._loop = os.getpid(), None
             self._cluster.restart()
         if self._loop is not asyncio.get_running_loop():
-            self._http = AsyncConnections(self._options)
+            self._http = AsyncConnections(self._options, self._cluster.pin)
             self._loop = asyncio.get_running_loop()
             self._keepers: dict[Lease, asyncio.Task[None]] = {}
             self._started: set[asyncio.Task[None]] = set()

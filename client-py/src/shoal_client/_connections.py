@@ -7,6 +7,7 @@ Invariants: no request waits for a connection; `REQUESTS_MAX` limits calls only.
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import os
 import ssl
@@ -18,6 +19,7 @@ import httpx
 
 from ._calls import Cluster
 from ._errors import ShoalError
+from ._pin import PinnedCa
 
 REUSED = httpx.Limits(max_connections=None, max_keepalive_connections=None)
 SINGLE_USE = httpx.Limits(max_connections=None, max_keepalive_connections=0)
@@ -26,7 +28,8 @@ SINGLE_USE = httpx.Limits(max_connections=None, max_keepalive_connections=0)
 class Connections:
     """The pools of a `Client`."""
 
-    def __init__(self, options: dict[str, Any]) -> None:
+    def __init__(self, options: dict[str, Any], pin: PinnedCa | None) -> None:
+        self.pin = pin
         with _configuring("proxy"):
             self.reused, self.single_use = (httpx.Client(limits=limits, **options) for limits in (REUSED, SINGLE_USE))
 
@@ -34,6 +37,8 @@ class Connections:
         """Sends a request, or raises `httpx.RequestError`."""
         pool = self.single_use if stream or "Connection" in request.headers else self.reused
         with _sending(request, pool.is_closed):
+            if self.pin and not self.pin.is_fetched:
+                self.pin.fetch(request)
             return pool.send(request, stream=stream)
 
     def close(self) -> None:
@@ -44,7 +49,8 @@ class Connections:
 class AsyncConnections:
     """The pools of an `AsyncClient`."""
 
-    def __init__(self, options: dict[str, Any]) -> None:
+    def __init__(self, options: dict[str, Any], pin: PinnedCa | None) -> None:
+        self.pin = pin
         with _configuring("proxy"):
             self.reused, self.single_use = (httpx.AsyncClient(limits=limits, **options) for limits in (REUSED, SINGLE_USE))
 
@@ -52,6 +58,8 @@ class AsyncConnections:
         """Sends a request, or raises `httpx.RequestError`."""
         pool = self.single_use if stream or "Connection" in request.headers else self.reused
         with _sending(request, pool.is_closed):
+            if self.pin and not self.pin.is_fetched:
+                await asyncio.to_thread(self.pin.fetch, request)
             return await pool.send(request, stream=stream)
 
     async def aclose(self) -> None:
@@ -65,6 +73,10 @@ def pool_options(cluster: Cluster, ca: str | os.PathLike[str] | None, transport:
         urls = [httpx.URL(url) for url in cluster.urls]
         if any((url.port or 0) > 65_535 for url in urls):
             raise ValueError("the port must be at most 65535")
+    if cluster.pin:
+        if ca or transport:
+            raise ShoalError("config", "a shoal:// URL pins its CA; use https:// URLs with `ca` or `transport`")
+        return {"verify": cluster.pin.context, "trust_env": False}
     with _configuring("ca"):
         # Loading the system's certificates is slow. The other context trusts none.
         uses_tls = ca or any(url.scheme == "https" for url in urls)

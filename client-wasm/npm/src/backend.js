@@ -3,7 +3,7 @@
 
 import { createPrivateKey, sign } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
-import { pathOf, request } from './http.js';
+import { originsOf, pathOf, request } from './http.js';
 
 const PROGRESS_MS = 250;
 
@@ -41,7 +41,7 @@ export class Indexes {
   #request;
 
   constructor({ nodes, keyspace, token }) {
-    const options = { urls: [nodes].flat(), token: () => token };
+    const options = { urls: originsOf(nodes), token: () => token };
     this.#request = async (names, ...about) => request(options, pathOf('keyspaces', keyspace, 'indexes', ...names), ...about);
   }
 

@@ -5,6 +5,12 @@ import { ShoalError } from './errors.js';
 import { parse, stringify } from './json.js';
 import { PAGE_ROWS, Query } from './query.js';
 
+// Returns the origins that the option `nodes` names. `fetch` cannot check the pin of a `shoal://` URL, so the platform verifies
+// those nodes, except on this machine.
+export const originsOf = (nodes) =>
+  [nodes].flat().filter(Boolean).flatMap((url) => /^shoal:\/\/([^/?]*)/.exec(url)?.[1].split(',').map(urlOf) ?? url).map((url) => new URL(url).origin);
+const urlOf = (host) => `http${/^(localhost|127(\.\d+){3}|\[::1])(:\d+)?$/.test(host) ? '' : 's'}://${host}${/:\d+$/.test(host) ? '' : ':7400'}`;
+
 export async function keyspaces(options, signal) {
   return request(options, 'keyspaces', signal);
 }

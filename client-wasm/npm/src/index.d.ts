@@ -24,7 +24,10 @@ export type Storable<T> = {
 export type Element = string | number | bigint | Uint8Array;
 
 export interface Options {
-  /** URLs of some nodes; the client finds the others through them. Default: the server of the page. */
+  /**
+   * The cluster's `shoal://` URL, or URLs of some nodes; the client finds the others through them. Default: the server of the page.
+   * `shoal://` means HTTP on loopback and HTTPS elsewhere. Its pin is not used: the platform must trust the nodes' certificates.
+   */
   nodes?: string | URL | (string | URL)[];
   /**
    * Names the stored data in this browser. Only needed if pages of one origin use several clusters: a client that finds the data of

@@ -3,6 +3,7 @@
 // Invariant: the name of the store follows from `name` and the account alone, so opening needs neither a node nor a token.
 
 import { ShoalError } from './errors.js';
+import { originsOf } from './http.js';
 import { isText } from './json.js';
 import { load } from './module.js';
 import { Shoal } from './shoal.js';
@@ -11,7 +12,7 @@ import { claims, tokensOf } from './token.js';
 
 export function open(options = {}) {
   const { nodes = globalThis.location?.origin, storage, wasm, signal, transport, webSocket = globalThis.WebSocket } = options;
-  const urls = [nodes].flat().filter(Boolean).map((url) => new URL(url).origin);
+  const urls = originsOf(nodes);
   if (urls.length === 0) throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
   signal?.throwIfAborted();
 

@@ -1,11 +1,14 @@
 //! Asks one node about itself: `status`, `healthcheck`, `connect-info`.
 
+use std::time::Duration;
+
 use serde_json::json;
 use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::json::reports;
 use shoal_server::tls::https_certificate::HttpsAuthority;
+use tokio::time::timeout;
 
 use super::{members, transfer};
 use crate::connection::Connect;
@@ -20,6 +23,9 @@ pub(crate) struct ConnectInfoArgs {
     /// in any language.
     #[arg(long)]
     ca: bool,
+    /// Print the URL of the configured node alone, without connecting to it.
+    #[arg(long)]
+    offline: bool,
     #[command(flatten)]
     source: ConfigSource,
 }
@@ -95,9 +101,9 @@ pub(crate) async fn healthcheck(args: HealthcheckArgs, connect: &Connect, out: &
     }
 }
 
-/// Prints a URL with all nodes of the cluster. Given a server's complete settings, prints its URL without connecting.
+/// Prints a URL with all nodes of the cluster. A server with complete settings need not run; the URL then names only it.
 pub(crate) async fn connect_info(
-    ConnectInfoArgs { ca, source }: ConnectInfoArgs,
+    ConnectInfoArgs { ca, offline, source }: ConnectInfoArgs,
     connect: &Connect,
     out: &mut Output,
 ) -> Result<(), Failure> {
@@ -105,14 +111,15 @@ pub(crate) async fn connect_info(
         return https_ca(source, connect, out);
     }
     let contact = Contact::find(source, connect)?;
-    let url = if contact.origin == UrlOrigin::CompleteSettings && !connect.has_via() {
+    let url = if offline {
         contact.url
+    } else if contact.origin != UrlOrigin::CompleteSettings || connect.has_via() {
+        contact.url_of_members(&contact.open().await?).await?
+    } else if let Ok(Ok(client)) = timeout(OWN_NODE_PATIENCE, contact.open()).await {
+        contact.url_of_members(&client).await?
     } else {
-        let status = contact.open().await?.status().await?;
-        let members = status.members.into_iter().filter(|member| member.in_layout);
-        let addresses: Vec<String> =
-            members.filter_map(|member| member.endpoint.addresses.into_iter().next()).collect();
-        if addresses.is_empty() { contact.url } else { ClusterUrl { addresses, ca: contact.url.ca } }
+        note("warning: cannot connect to this node, so the URL names no other; `shoal healthcheck` says why");
+        contact.url.clone()
     };
     if out.is_json() {
         out.document(&json!({ "url": url.to_string(), "addresses": url.addresses, "ca": url.ca.to_string() }))
@@ -185,6 +192,14 @@ impl Contact {
         Ok(Self { url, origin, connect: connect.as_operator(operator_of(&settings)?) })
     }
 
+    /// Returns a URL with one address of each member that holds data.
+    async fn url_of_members(&self, client: &Client) -> Result<ClusterUrl, Failure> {
+        let members = client.status().await?.members.into_iter().filter(|member| member.in_layout);
+        let addresses: Vec<String> =
+            members.filter_map(|member| member.endpoint.addresses.into_iter().next()).collect();
+        Ok(if addresses.is_empty() { self.url.clone() } else { ClusterUrl { addresses, ca: self.url.ca } })
+    }
+
     async fn open(&self) -> Result<Client, Failure> {
         self.connect.open_at(&self.url).await.map_err(|failure| match self.origin {
             UrlOrigin::Cluster | UrlOrigin::CompleteSettings => failure,
@@ -198,3 +213,6 @@ impl Contact {
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
+
+/// Guess: a node on this machine accepts a connection sooner, if it runs.
+const OWN_NODE_PATIENCE: Duration = Duration::from_secs(2);

@@ -47,8 +47,11 @@ impl Servers {
         for node in 0..count {
             fs::write(directory.path().join(format!("node{node}.toml")), config(node, &addresses, &links)).unwrap();
         }
-        let info =
-            command(program, &directory).args(["connect-info", "--config", "node0.toml"]).output().await.unwrap();
+        let info = command(program, &directory)
+            .args(["connect-info", "--offline", "--config", "node0.toml"])
+            .output()
+            .await
+            .unwrap();
         let url: ClusterUrl = String::from_utf8(info.stdout).unwrap().trim().parse().unwrap();
         let url = ClusterUrl { addresses: addresses.iter().map(ToString::to_string).collect(), ..url };
         let processes = (0..count).map(|node| spawn(program, &directory, node)).collect();

@@ -34,7 +34,7 @@ impl Small {
         fs::create_dir(&mount).unwrap();
         let data = mount.join("data");
         let settings = ["--data-dir", data.to_str().unwrap(), "--name", "a", "--listen", &listen];
-        let url = place.run(&[&["connect-info"], &settings[..]].concat()).ok().trim().to_owned();
+        let url = place.run(&[&["connect-info", "--offline"], &settings[..]].concat()).ok().trim().to_owned();
 
         let mut command = place.command_of("unshare".into());
         command.args(["--map-root-user", "--mount", "sh", "-c"]);

@@ -203,7 +203,7 @@ impl Servers {
     /// Starts a server with additional environment variables.
     pub(super) fn start_again_with(&mut self, index: usize, variables: &[(&str, String)]) {
         let config = self.config(index);
-        self.urls[index] = self.place.run(&["connect-info", "--config", &config]).ok().trim().to_owned();
+        self.urls[index] = self.place.run(&["connect-info", "--offline", "--config", &config]).ok().trim().to_owned();
         let mut command = self.place.command(&["server", "--config", &config]);
         let process = command
             .envs(variables.iter().cloned())
