@@ -5,6 +5,10 @@
 # Every program of this machine can then log in as any user. A real provider needs only `shoal policy apply`.
 
 services:
+  # The policy creates the keyspaces that it names.
+  cli:
+    environment: { KEYSPACES: "" }
+
   login:
     build: { context: ., target: "${SHOAL_BUILD_TARGET:-runtime}" }
     image: "shoal:${SHOAL_TAG:-dev}"

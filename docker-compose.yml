@@ -1,7 +1,7 @@
 # Three nodes. Clients and browsers on this machine reach them at 127.0.0.1:7400 to 7402:
 #
-#   docker compose up --build                                                    three nodes
-#   docker compose -f docker-compose.yml -f docker-compose.five.yml up --build   five
+#   docker compose up                      starts them, and prints links, the cluster's URL and a first command
+#   echo COMPOSE_PROFILES=five >> .env     makes later commands, including `down`, cover five nodes
 #
 # docker-compose.scale.yml starts any number of nodes, for programs in containers.
 #
@@ -81,6 +81,89 @@ services:
     volumes: ["n3:/var/lib/shoal", "secret:/secret:ro"]
     networks: { ring: { aliases: [n3.ring] }, edge: }
 
+  n4:
+    <<: *node
+    profiles: [five]
+    environment:
+      <<: *environment
+      SHOAL_NAME: n4
+      SHOAL_ZONE: n4
+      SHOAL_LISTEN: 0.0.0.0:7403
+      SHOAL_ADVERTISE_PEER: n4.ring:7403
+      SHOAL_ADVERTISE_CLIENT: 127.0.0.1:7403,n4:7403
+    ports: ["127.0.0.1:7403:7403/udp", "127.0.0.1:7403:7403"]
+    volumes: ["n4:/var/lib/shoal", "secret:/secret:ro"]
+    networks: { ring: { aliases: [n4.ring] }, edge: }
+
+  n5:
+    <<: *node
+    profiles: [five]
+    environment:
+      <<: *environment
+      SHOAL_NAME: n5
+      SHOAL_ZONE: n5
+      SHOAL_LISTEN: 0.0.0.0:7404
+      SHOAL_ADVERTISE_PEER: n5.ring:7404
+      SHOAL_ADVERTISE_CLIENT: 127.0.0.1:7404,n5:7404
+    ports: ["127.0.0.1:7404:7404/udp", "127.0.0.1:7404:7404"]
+    volumes: ["n5:/var/lib/shoal", "secret:/secret:ro"]
+    networks: { ring: { aliases: [n5.ring] }, edge: }
+
+  # Creates the keyspaces of `shoal dev` and prints the greeting. It then stays for the commands of
+  # deploy/compose/shoal, which thus work while any node is down.
+  cli:
+    <<: *node
+    depends_on: [n1, n2, n3]
+    environment:
+      # Without a URL, commands connect to these addresses.
+      SHOAL_ADVERTISE_CLIENT: n1:7400,n2:7401,n3:7402
+      LOG_TOKEN: "${SHOAL_LOG_TOKEN:-on}"
+      KEYSPACES: |
+        app --conflict siblings
+        cache --conflict lww --layout key
+        core --consistent
+        docs --conflict delete_wins
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        trap 'exit 0' TERM INT
+        rm -f /tmp/greeted
+        until shoal healthcheck >/dev/null; do sleep 1; done
+        echo "$$KEYSPACES" | while read -r name options; do
+          [ -z "$$name" ] || shoal keyspace show "$$name" >/dev/null 2>&1 || shoal keyspace create "$$name" $$options >/dev/null
+        done
+
+        # Logs get copied. So this token expires, ends at the next start, and cannot create other tokens.
+        tokens=$$(shoal token list)
+        for id in $$(echo "$$tokens" | awk '$$2 == "compose-log" { print $$1 }'); do shoal token revoke "$$id"; done
+        token=
+        if [ "$$LOG_TOKEN" = on ]; then
+          grants=$$(echo "$$KEYSPACES" | awk 'NF { print "--grant write:" $$1 }')
+          created=$$(shoal --json token create compose-log --expires-in 86400 --grant 'read:*' $$grants)
+          token=$$(echo "$$created" | sed 's/.*"token":"\([^"]*\)".*/\1/')
+        fi
+        url=$$(shoal connect-info)
+
+        cat <<END
+        Console  http://127.0.0.1:7400/console/$${token:+#token=$$token}
+        Demo     http://127.0.0.1:7400/demo/$${token:+#token=$$token}
+        $${token:+         For 24 hours, this token reads all data and writes the examples. SHOAL_LOG_TOKEN=off omits it.}
+
+        Try, in another terminal in this directory:
+          export PATH="\$$PWD/deploy/compose:\$$PATH"
+          shoal status
+
+        For programs on this machine, in Rust, Python or JavaScript:
+          export SHOAL_URL='$$url'
+          export SHOAL_TOKEN=\$$(shoal token create me --grant 'write:*')
+        END
+        touch /tmp/greeted
+        sleep infinity & wait
+    healthcheck: { test: [CMD, test, -e, /tmp/greeted], start_period: 2m }
+    working_dir: /mnt
+    volumes: ["secret:/secret:ro", "./examples:/mnt/examples:ro"]
+    networks: [edge]
+
 networks:
   ring: { internal: true }
   edge:
@@ -90,3 +173,5 @@ volumes:
   n1:
   n2:
   n3:
+  n4:
+  n5:
