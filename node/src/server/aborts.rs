@@ -4,9 +4,9 @@
 //! the abort. It leaves a marker, so that the next start checks the file before it is used.
 //! Source: docs/design/storage.md#damaged-stores.
 
-use std::fs::File;
 use std::path::PathBuf;
 
+use shoal_server::os::private_files;
 use shoal_storage::engine::damage::{self, Abort};
 
 use crate::terminal::failure::set_aside_hint;
@@ -20,7 +20,7 @@ pub(super) fn exit_instead(data_dir: PathBuf) {
         let Some(Abort { file }) = damage::note_panic() else { return };
         if let Some(file) = &file {
             // If this fails, the next process ends here again.
-            let _ = File::create(data_dir.join(damage::marker(file))).and_then(|marker| marker.sync_all());
+            let _ = private_files::replace(&data_dir.join(damage::marker(file)), &[]);
         }
         tracing::error!(
             "{} seems to be damaged: start the node again, which checks it and refills the node; otherwise, {}",

@@ -18,7 +18,7 @@ use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::time::Hlc;
+use shoal_protocol::time::{Hlc, WallTime};
 
 use super::credentials::Credentials;
 use super::founding::{Proposal, ProposalId};
@@ -73,6 +73,7 @@ enum StatePart {
     Rejoined(Actor),
     Losses(Losses),
     RepairRate((u64, RateOverride)),
+    LastBackup((u64, WallTime)),
     Member(NodeId, MemberProgress),
     Name(NodeId, String),
     Horizon(Horizon),
@@ -173,14 +174,19 @@ fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
         rejoined,
         losses,
         repair_rate,
+        last_backup,
         stability,
         keyspaces: _,
         credentials: _,
         policy: _,
     } = state;
 
-    let mut parts =
-        vec![StatePart::Staged(staged.clone()), StatePart::Losses(losses.clone()), StatePart::RepairRate(*repair_rate)];
+    let mut parts = vec![
+        StatePart::Staged(staged.clone()),
+        StatePart::Losses(losses.clone()),
+        StatePart::RepairRate(*repair_rate),
+        StatePart::LastBackup(*last_backup),
+    ];
     parts.extend(founding.proposals.values().map(|one| StatePart::Proposal(Box::new(WireProposal::from(one)))));
     for (store, rounds) in &founding.votes {
         parts.extend(rounds.iter().map(|(round, vote)| StatePart::Vote(*store, *round, vote.0)));
@@ -236,6 +242,7 @@ fn add(state: &mut MetadataState, part: StatePart) {
         StatePart::Rejoined(store) => state.rejoined.insert(store),
         StatePart::Losses(losses) => state.losses = losses,
         StatePart::RepairRate(rate) => state.repair_rate = rate,
+        StatePart::LastBackup(time) => state.last_backup = time,
         StatePart::Member(node, progress) => _ = state.stability.members.insert(node, progress),
         StatePart::Name(node, name) => _ = state.stability.names.insert(node, name),
         StatePart::Horizon(horizon) => state.stability.horizon = horizon,
@@ -308,4 +315,4 @@ impl From<WireRecord> for KeyspaceRecord {
 /// Largest encoded state in bytes: space for all keyspaces, all ranges of dropped ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
-pub(super) const VERSION: u8 = 5;
+pub(super) const VERSION: u8 = 6;
