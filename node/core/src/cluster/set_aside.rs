@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
+use shoal_protocol::member::MemberCondition;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
@@ -68,12 +69,15 @@ impl SetAside {
 
         let mut is_covered = true;
         for ring in rings.iter() {
-            // A store that the layout does not name is catching up.
+            // A damaged node cannot store newer layouts, so it believes a member that has caught up since. A named store counts
+            // in any condition, because it may need this node to confirm its directory.
             let is_complete = |node: NodeId| {
                 let named = ring.layout().stores().get(&node).map(|store| store.incarnation);
                 self.current.contains(&node)
                     && view.alive.contains(&node)
-                    && view.gossip.member(node).is_some_and(|member| member.incarnation() == named)
+                    && view.gossip.member(node).is_some_and(|member| {
+                        member.condition == MemberCondition::Working || member.incarnation() == named
+                    })
             };
             for partition in view.metadata.state().classes().into_iter().flat_map(partitions) {
                 let holders = &ring.preference(partition).primaries;

@@ -106,7 +106,7 @@ impl Node {
 
     /// Spreads this node's own description, if it has changed.
     pub(super) fn describe(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let own = self.own_member();
+        let own = Member { condition: self.condition(now.instant), ..self.own_member() };
         if *self.cluster.peers.gossip.own() != own {
             self.gossip(now, GossipInput::Describe(own), out);
         }
@@ -114,10 +114,8 @@ impl Node {
 
     /// Spreads the condition of this node's replicas, if it has changed.
     pub(super) fn spread_condition(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let condition = self.condition(now.instant);
-        if self.cluster.peers.gossip.own().condition != condition {
-            let own = Member { condition, ..self.own_member() };
-            self.gossip(now, GossipInput::Describe(own), out);
+        if self.cluster.peers.gossip.own().condition != self.condition(now.instant) {
+            self.describe(now, out);
         }
     }
 

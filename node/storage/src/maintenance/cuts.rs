@@ -106,7 +106,7 @@ impl Store {
         }
 
         let count = held.len();
-        held.retain(|_, began| self.free_space == DiskSpace::Enough && growth_bytes - *began < GROWTH_BYTES_MAX);
+        held.retain(|_, began| self.free_space < DiskSpace::Scarce && growth_bytes - *began < GROWTH_BYTES_MAX);
         if !reads.is_empty() || held.len() < count {
             self.hold_cuts(reads, out);
         }

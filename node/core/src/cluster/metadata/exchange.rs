@@ -33,6 +33,7 @@ impl ClusterMetadata {
         body: MetadataRequest,
         out: &mut Vec<MetadataEffect>,
     ) {
+        let has_room = self.waiting.iter().filter(|(to, ..)| *to == from).count() < WAITING_COUNT_MAX;
         let response = match body {
             MetadataRequest::Compare(_) if !self.may_speak() => MetadataResponse::NotYet,
             MetadataRequest::Compare(theirs) if theirs == self.fingerprint() => MetadataResponse::Same,
@@ -40,7 +41,7 @@ impl ClusterMetadata {
                 MetadataResponse::State(self.copies.bases.respond(&self.copies.encoded, theirs))
             }
             MetadataRequest::Join(bytes) => match self.learn(from, None, &bytes, out) {
-                Ok(theirs) if self.may_speak() => {
+                Ok(theirs) if self.may_speak() && has_room => {
                     self.waiting.push((from, request, self.copies.version, theirs));
                     return self.respond_to_waiting(out);
                 }
@@ -183,6 +184,8 @@ impl ClusterMetadata {
     }
 }
 
+/// Most requests of one peer that wait for the disk. Each holds a state, and they keep coming while the home store has failed.
+const WAITING_COUNT_MAX: usize = 8;
 /// Time between two fingerprint exchanges with a peer. They only catch changes that were lost, because every change is
 /// also sent at once.
 const COMPARE_PERIOD: Duration = Duration::from_secs(1);
