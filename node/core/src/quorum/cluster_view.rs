@@ -63,9 +63,12 @@ impl ClusterView<'_> {
         Now { wall: WallTime(self.now.wall.0.saturating_add_signed(self.clock_ahead_ms)), ..self.now }
     }
 
-    /// Returns whether a node cannot be read from, because it has yet to pull its data.
+    /// Returns whether a node cannot be read from, because it has yet to pull its data. The target layout names a store
+    /// once it has caught up under all active layouts, which can be hours before the older ones are retired.
     pub(crate) fn is_catching_up(&self, node: NodeId) -> bool {
-        self.replaced.get(&node).is_some_and(|store| !self.partial.contains(&store.incarnation))
+        self.replaced.get(&node).is_some_and(|store| {
+            !self.partial.contains(&store.incarnation) && !self.rings.target().layout().names(node, store.mark())
+        })
     }
 
     /// Returns the replicas that can be read from now.

@@ -19,7 +19,7 @@ impl<T: Copy> ReportView<'_, T> {
             self.check_confirmed()?;
         }
 
-        // Coordinators read from a replaced store only once the layouts name it, or it has all that is left.
+        // A replaced store votes only once all layouts name it. One that has all that is left may wait for an operator.
         let partial = &self.view.metadata.state().losses().partial;
         let replaced = self.view.replaced.get(&self.view.own.node);
         if !self.view.state.is_synced || replaced.is_some_and(|store| !partial.contains(&store.incarnation)) {
