@@ -1,21 +1,21 @@
 //! Checks that no change of the layout lowers the number of copies of a key.
 //!
-//! Shape: the world notes which keys each node writes to its stores. Two rules follow:
+//! Shape: the world notes which keys each node writes to its stores. Three rules follow:
 //!
 //! - A past owner deletes a key only when N other nodes have stored it.
 //! - Once all replicas have a key, some active layout always has only holders that have stored it. So even a read with
 //!   r = 1 finds the key.
+//! - A holder that began with an empty disk reports under-replicated partitions until it has stored such a key.
 //!
-//! A node counts if it has ever stored the key, because lost disks are no part of a plan. A check sends no message and
+//! In the first two, a node counts if it has ever stored the key, because lost disks are no part of a plan. A check sends no message and
 //! draws no random number.
 //! Source: docs/design/layouts.md#rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_core::cluster::ring::{Ring, Rings};
-use shoal_core::gc::GcConfig;
 use shoal_protocol::client::KeyspaceInfo;
-use shoal_protocol::id::{KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::object::Object;
 use shoal_storage::{CellId, RowKey, RowsEffect, StoreDone, StoreEffect, WalEffect};
@@ -30,6 +30,8 @@ pub(super) struct KeyCopies {
     stored: BTreeMap<RowKey, BTreeSet<NodeId>>,
     /// The keys that all replicas have had, each with the layout of that time.
     replicated: BTreeMap<RowKey, Layout>,
+    /// The keys of each home store that began empty, and of the other stores of its node.
+    pub(super) by_incarnation: BTreeMap<Actor, BTreeSet<RowKey>>,
 }
 
 /// The keys that one process has logged as their holder.
@@ -41,20 +43,22 @@ pub(super) struct LoggedKeys {
 
 impl KeyCopies {
     /// Notes that a node stores a key. Returns false for hints, and for keyspaces that are not followed.
-    fn note(&mut self, node: NodeId, key: &RowKey) -> bool {
+    fn note(&mut self, node: NodeId, incarnation: Option<Actor>, key: &RowKey) -> bool {
         let is_followed = self.keyspaces.get(&key.keyspace()) == Some(&key.partition().class);
         if is_followed {
             self.stored.entry(key.clone()).or_default().insert(node);
+            if let Some(keys) = incarnation.and_then(|incarnation| self.by_incarnation.get_mut(&incarnation)) {
+                keys.insert(key.clone());
+            }
         }
         is_followed
     }
 }
 
 impl World {
-    /// Follows the keys of a keyspace that is never dropped, unless its rows can vanish or hold only votes.
+    /// Follows the keys of a keyspace that is never dropped, unless its rows expire or hold only votes.
     pub(in crate::cluster) fn follow_copies(&mut self, info: &KeyspaceInfo) {
-        let purges = self.profile.tombstone_gc.day_ms != GcConfig::default().day_ms;
-        if !purges && !info.spec.kind.has_votes() && info.spec.ttl_max_s().is_none() {
+        if !info.spec.kind.has_votes() && info.spec.ttl_max_s().is_none() {
             self.copies.keyspaces.insert(info.id, info.spec.class);
         }
     }
@@ -62,8 +66,9 @@ impl World {
     /// Notes the keys that an effect stores, and checks those that it deletes.
     pub(super) fn note_copies(&mut self, node: usize, cell: CellId, effect: &StoreEffect) {
         let id = self.id(node);
+        let incarnation = self.hosts[node].process.as_ref().map(|process| process.node.incarnation());
         if let StoreEffect::Wal(WalEffect::Append(record)) = effect {
-            if self.copies.note(id, &record.key)
+            if self.copies.note(id, incarnation, &record.key)
                 && let Some(process) = &mut self.hosts[node].process
                 && !process.logged.synced.contains(&record.key)
                 && process.node.rings().is_some_and(|rings| rings.is_owner(id, record.key.partition()))
@@ -73,12 +78,18 @@ impl World {
             }
         } else if let StoreEffect::Rows(RowsEffect::Ingest(ingest)) = effect {
             for row in ingest.rows.iter() {
-                self.copies.note(id, &row.key);
+                self.copies.note(id, incarnation, &row.key);
             }
         } else if let StoreEffect::Rows(RowsEffect::Drop(work)) = effect
             && work.extent.keyspace.is_none()
         {
             self.check_drop(node, work.extent.partition);
+        } else if matches!(effect, StoreEffect::Rows(RowsEffect::Sweep(work)) if work.pass.is_some()) {
+            // Tombstone GC may remove any key, so each is followed again from its next write.
+            self.copies.replicated.clear();
+            for process in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+                process.logged = LoggedKeys::default();
+            }
         }
     }
 
@@ -116,6 +127,26 @@ impl World {
         if let Some((node, key)) = short.filter(|_| self.findings.is_empty()) {
             self.find("redundancy", format!("each layout of node {node} has a holder that never stored {key:?}"));
         }
+
+        let hidden = (0..self.nodes()).find_map(|node| Some((node, self.unreported_key(node)?.clone())));
+        if let Some((node, key)) = hidden.filter(|_| self.findings.is_empty()) {
+            self.find("redundancy", format!("node {node} lacks {key:?}, and reports no under-replicated partition"));
+        }
+    }
+
+    /// Returns a key that a holder lacks and another one has, although the first reports that all replicas are complete.
+    fn unreported_key(&self, node: usize) -> Option<&RowKey> {
+        let own = self.copies.by_incarnation.get(&self.hosts[node].process.as_ref()?.node.incarnation())?;
+        let ring = self.rings_of(node).filter(|rings| rings.older().is_empty())?.target();
+        let (key, _) = self.copies.replicated.iter().find(|(key, since)| {
+            let holds = |node: usize| ring.preference(key.partition()).is_primary(self.id(node));
+            let has = |node: usize| self.hosts[node].process.as_ref().is_some_and(|it| it.logged.synced.contains(*key));
+            !own.contains(*key)
+                && holds(node)
+                && since.is_within(ring.layout())
+                && (0..self.nodes()).any(|other| holds(other) && has(other))
+        })?;
+        (self.status(node)?.under_replicated_partitions == 0).then_some(key)
     }
 
     fn short_key(&self, rings: &Rings) -> Option<&RowKey> {
