@@ -18,7 +18,7 @@ use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::object::Object;
-use shoal_storage::{CellId, RowKey, RowsEffect, StoreDone, StoreEffect, WalEffect};
+use shoal_storage::{CellId, Recovered, RowKey, RowsEffect, StoreDone, StoreEffect, WalEffect};
 
 use super::World;
 
@@ -31,7 +31,7 @@ pub(super) struct KeyCopies {
     /// The keys that all replicas have had, each with the layout of that time.
     replicated: BTreeMap<RowKey, Layout>,
     /// The keys of each home store that began empty, and of the other stores of its node.
-    pub(super) by_incarnation: BTreeMap<Actor, BTreeSet<RowKey>>,
+    by_incarnation: BTreeMap<Actor, BTreeSet<RowKey>>,
 }
 
 /// The keys that one process has logged as their holder.
@@ -42,6 +42,12 @@ pub(super) struct LoggedKeys {
 }
 
 impl KeyCopies {
+    pub(super) fn note_start(&mut self, home: &Recovered) {
+        if home.created {
+            self.by_incarnation.entry(home.leases.incarnation).or_default();
+        }
+    }
+
     /// Notes that a node stores a key. Returns false for hints, and for keyspaces that are not followed.
     fn note(&mut self, node: NodeId, incarnation: Option<Actor>, key: &RowKey) -> bool {
         let is_followed = self.keyspaces.get(&key.keyspace()) == Some(&key.partition().class);

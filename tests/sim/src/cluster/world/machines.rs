@@ -125,9 +125,7 @@ impl World {
 
     fn start(&mut self, node: usize, storage: Vec<Storage>, recovered: Vec<Recovered>) {
         self.count("boots");
-        if recovered[0].created {
-            self.copies.by_incarnation.entry(recovered[0].leases.incarnation).or_default();
-        }
+        self.copies.note_start(&recovered[0]);
         let seed = self.dice.seed();
         let zero = self.dice.below(1 << 40);
         let nonce = self.dice.number();
