@@ -1,16 +1,14 @@
 #!/usr/bin/env python3
-"""Tests the files in this directory: the Kubernetes manifests are valid and refer to each other, systemd accepts the
-service, Prometheus finds all metrics of the alerts and the dashboard in a cluster, and nginx serves a cluster over TLS.
-`scripts/setup deploy` installs the programs for this. $SHOAL_PROGRAM names the `shoal` binary.
+"""Tests the files in this directory: systemd accepts the service,
+Prometheus finds all metrics of the alerts and the dashboard in a cluster, and nginx serves a cluster over TLS.
+`scripts/setup deploy` installs the programs for this. $SHOAL_PROGRAM names the `shoal` binary. tests/kubernetes tests the Helm chart.
 """
 
 import functools
 import json
-import os
 import pathlib
 import re
 import subprocess
-import sys
 import tempfile
 import unittest
 
@@ -21,28 +19,6 @@ PROMETHEUS = DEPLOY / "prometheus"
 
 
 class Files(unittest.TestCase):
-    def test_the_manifests_are_valid_and_refer_to_each_other(self):
-        manifests, packages = DEPLOY / "kubernetes/shoal.yaml", DEPLOY.parent / "target/python"
-        validate = [sys.executable, packages / "bin/kubernetes-validate", "--quiet", "--strict", manifests, DEPLOY / "kubernetes/backup.yaml"]
-        subprocess.run(validate, check=True, env=os.environ | {"PYTHONPATH": str(packages)})
-
-        sys.path.append(str(packages))
-        import yaml
-
-        services, others = {}, {}
-        for document in yaml.safe_load_all(manifests.read_text()):
-            kind, name = document["kind"], document["metadata"]["name"]
-            (services if kind == "Service" else others)[name if kind == "Service" else kind] = document["spec"]
-        pods = others["StatefulSet"]["template"]
-        self.assertEqual(services[others["StatefulSet"]["serviceName"]]["clusterIP"], "None")
-        selectors = [service["selector"] for service in services.values()]
-        selectors += [other["selector"]["matchLabels"] for other in others.values()]
-        self.assertEqual(selectors, [pods["metadata"]["labels"]] * 4)
-        (node,) = pods["spec"]["containers"]
-        ports = {port["name"]: (port["containerPort"], port["protocol"]) for port in node["ports"]}
-        for port in services["shoal"]["ports"]:
-            self.assertEqual(ports[port["name"]], (port["port"], port["protocol"]))
-
     def test_systemd_accepts_the_service_without_warnings(self):
         unit = (DEPLOY / "systemd/shoal.service").read_text()
         with tempfile.TemporaryDirectory() as place:

@@ -1,0 +1,63 @@
+{{- define "shoal.labels" -}}
+app.kubernetes.io/name: shoal
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Selects the nodes, and not the pods of backups. */}}
+{{- define "shoal.nodeLabels" -}}
+{{ include "shoal.labels" . }}
+app.kubernetes.io/component: node
+{{- end }}
+
+{{/* What all pods share. With "shoal.container", it meets the Pod Security Standard `restricted`. */}}
+{{- define "shoal.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ $field }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "shoal.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* Every name under which DNS finds the Service or the pod. A node serves only these, and has them in its certificate. */}}
+{{- define "shoal.origins" -}}
+{{- $origins := .Values.webOrigins }}
+{{- $namespace := print "." .Release.Namespace }}
+{{- range $host := list .Release.Name (print .Release.Name "-ring") (print "$(POD)." .Release.Name "-ring") }}
+{{- range list "" $namespace (print $namespace ".svc") (print $namespace ".svc." $.Values.clusterDomain) }}
+{{- $origins = append $origins (print "https://" $host . ":7400") }}
+{{- end }}
+{{- end }}
+{{- join "," $origins }}
+{{- end }}
+
+{{/*
+The nodes' settings. None depends on `replicas`, so scaling restarts no pod. There are several seeds, because one that
+has lost its volume must learn from another that the cluster exists.
+*/}}
+{{- define "shoal.settings" -}}
+{{- $ring := printf "%s-ring.%s.svc.%s:7400" .Release.Name .Release.Namespace .Values.clusterDomain -}}
+name: $(POD)
+listen: 0.0.0.0:7400
+advertise_peer: $(POD).{{ $ring }}
+seeds: {{ range until 3 }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $ring }}{{ end }}
+web_origins: {{ include "shoal.origins" . | quote }}
+{{- end }}

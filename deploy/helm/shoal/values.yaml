@@ -1,0 +1,66 @@
+# docs/kubernetes.md says how to install and operate this chart.
+
+image:
+  repository: shoal
+  # Default: the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# New nodes join by themselves. Before you decrease this, run `shoal cluster leave NAME --wait` for the last pods.
+replicas: 3
+
+# An existing Secret with the cluster secret under the key `cluster`. Default: the release's name.
+secretName: ""
+
+# What the replicas of a key are spread over. It applies when a node joins.
+#   zone  the label topology.kubernetes.io/zone of the pod's machine. Needs Kubernetes 1.35, or the feature gate
+#         PodTopologyLabelsAdmission.
+#   host  the machine's name, for a cluster with fewer than three zones.
+failureDomain: zone
+
+# A node derives the sizes of its caches and queues from the memory limit (docs/sizing.md).
+resources:
+  requests: { cpu: 500m, memory: 2Gi }
+  limits: { memory: 2Gi }
+
+# Kubernetes does not allow changing these after the installation.
+persistence:
+  size: 20Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+
+clusterDomain: cluster.local
+
+# Origins of web pages that may use the cluster, and further names of it, such as https://db.example.com.
+# Their hosts are added to the nodes' certificates.
+webOrigins: []
+
+# Further settings of the nodes (docs/cli.md), such as `log_format: json`.
+settings: {}
+
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+priorityClassName: ""
+
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX, or a directory below /backups, where `existingClaim` is mounted.
+  repository: ""
+  existingClaim: ""
+  # An existing Secret with SHOAL_URL, SHOAL_TOKEN and, for S3, the AWS_* variables. Default: RELEASE-backup.
+  secretName: ""
+  # One CronJob for each of these commands of `shoal backup`.
+  create: { schedule: "17 * * * *", args: [] }
+  prune: { schedule: "47 * * * *", args: [--keep-full=2, --keep-days=14] }
+  verify: { schedule: "40 3 * * 0", args: [--all] }
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+
+# For the Prometheus Operator. Without it, use deploy/prometheus/kubernetes.yml.
+podMonitor:
+  enabled: false
+  labels: {}
+  # An existing Secret with the keys `token` and `ca.pem`. Default: RELEASE-metrics.
+  secretName: ""

@@ -1,0 +1,190 @@
+#!/usr/bin/env python3
+"""Scenarios for the Helm chart, which `run` starts. Each installs its own release, so one failure causes no other."""
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import subprocess
+import unittest
+import urllib.parse
+import urllib.request
+
+from release import CHART, ROOT, WORK, CommandFailed, Release, Writer, is_ready, run, set_zone, until
+
+UNDER_REPLICATED = "shoal_partitions_under_replicated"
+
+
+class Chart(unittest.TestCase):
+    def test_valid_values_render_and_invalid_ones_are_refused(self):
+        values = "backup.enabled=true,backup.repository=s3://bucket/a,nodeSelector.disk=ssd,podAnnotations.a=b"
+        run("helm", "lint", "--strict", CHART, "--kube-version=1.35.0", "--set", f"{values},podMonitor.enabled=true")
+        manifests = run("helm", "template", "db", CHART, "--set", values, "-f", "-", input="settings: { wal_bytes_max: 2000000000 }")
+        self.assertIn('"2000000000"', manifests)
+        run("kubectl", "create", "--dry-run=server", "-f", "-", input=manifests)
+        for invalid, named in [
+            ("replicas=2", "replicas"), ("replicsa=4", "replicsa"), ("failureDomain=rack", "failureDomain"), ("settings.zone=a", "zone"),
+            ("backup.enabled=true", "repository"), ("backup.enabled=true,backup.repository=/backups/a", "existingClaim"),
+        ]:
+            with self.assertRaisesRegex(CommandFailed, f"(?s)Error: .*{named}"):
+                run("helm", "template", CHART, "--set", invalid)
+
+
+class Cluster(unittest.TestCase):
+    def install(self, *values):
+        self.release = Release()
+        self.addCleanup(self.release.remove, self._testMethodName)
+        self.release.install(*values)
+        return self.release
+
+    @contextlib.contextmanager
+    def writing(self):
+        """Checks that no write during the block fails or is lost, and that all replicas are complete in the end."""
+        with Writer(self.release) as writer:
+            yield
+        self.assertEqual(len(writer.failed), 0, "writes failed")
+        self.assertEqual(writer.acknowledged - self.release.keys(), set(), "writes were lost")
+        self.until_replicated()
+
+    def until_replicated(self):
+        until(UNDER_REPLICATED, lambda: set(self.release.metric(UNDER_REPLICATED)), {0})
+
+    def fill(self):
+        """Writes 4 MB, and returns the keys."""
+        keys = {f"old{number}" for number in range(1000)}
+        records = [{"key": key, "type": "register", "value": {"json": secrets.token_urlsafe(3000)}} for key in keys]
+        self.release.shoal("import", "app", "-", input="\n".join(map(json.dumps, records)))
+        return keys
+
+    def lose_volume(self, pod):
+        self.release.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
+        until(f"{pod} has started", lambda: self.release.kubectl("get", "pod", pod, "-o=jsonpath={.status.containerStatuses[*].started}"), "true")
+
+    def evict(self, pod):
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        path = f"/api/v1/namespaces/{self.release.namespace}/pods/{pod}/eviction"
+        return json.loads(self.release.kubectl("create", "--raw", path, "-f", "-", input=json.dumps(eviction)))["status"]
+
+    def uids(self):
+        return {pod["metadata"]["uid"] for pod in self.release.pods()}
+
+    def test_a_rolling_update_fails_no_write(self):
+        release = self.install()
+        with self.writing():
+            # The second update begins while DNS still has the addresses from before the first.
+            for log_format in ["json", "text"]:
+                before = self.uids()
+                release.upgrade(f"settings.log_format={log_format}")
+                self.assertEqual(before & self.uids(), set())
+
+    def test_an_eviction_is_refused_until_a_rebuild_is_complete(self):
+        release = self.install()
+        self.fill()
+        release.shoal("repair", "rate", "64KiB", "--objects", "1")
+        with self.writing():
+            self.lose_volume("shoal-2")
+            # The kubelet has had several chances to find the node ready after it began to rebuild.
+            until("shoal-2 rebuilds", lambda: self.is_catching_up("shoal-2"))
+            probes = self.readiness_probes("shoal-2")
+            until("further probes", lambda: self.readiness_probes("shoal-2") >= probes + 10)
+            self.assertTrue(self.is_catching_up("shoal-2"), "the rebuild has ended too early for this test")
+            with self.assertRaisesRegex(CommandFailed, "disruption budget", msg="the eviction was granted"):
+                self.evict("shoal-1")
+            self.assertEqual([is_ready(pod) for pod in release.pods()], [True, True, False])
+            self.assertNotIn(0, release.metric(UNDER_REPLICATED))
+
+            before = self.uids()
+            release.shoal("repair", "rate", "--reset")
+            until("the eviction", lambda: self.evict("shoal-1"), "Success")
+            until("replaced pods", lambda: len(self.uids() - before), 1)
+            release.until_rolled_out()
+
+    def is_catching_up(self, pod):
+        members = json.loads(self.release.shoal("status", "--json"))["members"]
+        return any(member["name"] == pod and member["catching_up"] for member in members)
+
+    def readiness_probes(self, pod):
+        uid = self.release.get("pod", pod)["metadata"]["uid"]
+        lines = run("kubectl", "get", "--raw", "/api/v1/nodes/machine/proxy/metrics/probes").splitlines()
+        return sum(int(line.split()[-1]) for line in lines if line.startswith("prober_probe_total") and uid in line and "Readiness" in line)
+
+    def test_scaling_out_in_and_out_again_gives_data_to_the_node_in_a_new_zone(self):
+        release = self.install()
+        keys, before = self.fill(), self.uids()
+        three = {f"shoal-{number}": "east" for number in range(3)}
+        set_zone("west")
+        with self.writing():
+            for owners in [three | {"shoal-3": "west"}, three, three | {"shoal-3": "west"}]:
+                if owners == three:
+                    release.shoal("cluster", "leave", "shoal-3", "--wait")
+                release.upgrade(f"replicas={len(owners)}")
+                until("the owners and their zones", release.owners, owners)
+                until("the end of rebalancing", lambda: len(json.loads(release.shoal("cluster", "status", "--json"))["active"]), 1)
+        self.assertLessEqual(keys, release.keys())
+        self.assertLess(before, self.uids(), "scaling has restarted a pod")
+        # The only node of its zone has a replica of every key.
+        until("shoal-3 has the data", lambda: release.metric("shoal_live_rows")[3] >= len(keys))
+
+    def test_a_seed_that_has_lost_its_volume_gets_all_data_back(self):
+        release = self.install()
+        keys, volume = self.fill(), release.get("pvc/data-shoal-0")["spec"]["volumeName"]
+        with self.writing():
+            self.lose_volume("shoal-0")
+            release.until_rolled_out()
+            self.assertNotEqual(release.get("pvc/data-shoal-0")["spec"]["volumeName"], volume)
+        # Without its peers, the node stays in the Service and has every key.
+        release.kubectl("scale", "statefulset/shoal", "--replicas=1")
+        release.until_rolled_out()
+        probes = self.readiness_probes("shoal-0")
+        until("further probes", lambda: self.readiness_probes("shoal-0") >= probes + 5)
+        self.assertEqual([key for key in keys if release.request("shoal", "GET", f"/v1/data/app/{key}?r=1")[0] != 200], [])
+
+    def test_https_works_under_all_names_and_hosts_can_be_zones(self):
+        release = self.install("failureDomain=host")
+        self.assertEqual(list(release.owners().values()), ["machine"] * 3)
+        domain = [release.namespace, "svc", "cluster.local"]
+        for host in ["shoal", "shoal-ring", "shoal-0.shoal-ring", "shoal-2.shoal-ring"]:
+            for name in [".".join([host, *domain[:count]]) for count in range(4)]:
+                until(name, lambda: release.request(name, "GET", "/v1/data/app/absent")[0], 404)
+
+    def test_prometheus_discovers_and_scrapes_all_pods(self):
+        release = self.install()
+        home = shutil.copytree(ROOT / "deploy/prometheus", release.home / "prometheus")
+        (home / "token").write_text(release.shoal("token", "create", "prometheus", "--grant", "read:*"))
+        (home / "ca.pem").write_text(release.ca)
+        config = (home / "kubernetes.yml").read_text().replace("15s", "2s")
+        (home / "prometheus.yml").write_text(config.replace("[default] }", f"[{release.namespace}] }}\n        kubeconfig_file: {WORK}/.kube/config"))
+        prometheus = subprocess.Popen(["prometheus", "--web.listen-address=127.0.0.1:9090", "--log.level=error"], cwd=home)
+        self.addCleanup(prometheus.wait)
+        self.addCleanup(prometheus.kill)
+
+        def query(expression):
+            with urllib.request.urlopen("http://127.0.0.1:9090/api/v1/query?query=" + urllib.parse.quote(expression)) as response:
+                return sorted((one["metric"]["instance"], one["value"][1]) for one in json.load(response)["data"]["result"])
+
+        until("targets", lambda: query('up{job="shoal"}'), [(f"shoal-{number}", "1") for number in range(3)])
+        self.until_replicated()
+        until(UNDER_REPLICATED, lambda: query(UNDER_REPLICATED), [(f"shoal-{number}", "0") for number in range(3)])
+
+    def test_the_backup_jobs_make_a_backup_that_can_be_restored(self):
+        never = [f"backup.{command}.schedule=@yearly" for command in ["create", "prune", "verify"]]
+        release = self.install("backup.enabled=true", "backup.repository=/backups/shoal", "backup.existingClaim=backups", *never)
+        url, token = release.shoal("connect-info"), release.shoal("token", "create", "backups", "--grant", "read:*")
+        release.create("Secret", {"name": "shoal-backup"}, stringData={"SHOAL_URL": url, "SHOAL_TOKEN": token})
+        release.create("PersistentVolumeClaim", {"name": "backups"}, spec={
+            "storageClassName": release.namespace, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
+        keys = self.fill()
+        for command in ["init", "create", "prune", "verify"]:
+            release.kubectl("create", "job", command, f"--from=cronjob/shoal-backup-{command}")
+            until(f"the end of {command}", lambda: bool({"succeeded", "failed"} & set(release.get("job", command)["status"])))
+            self.assertIn("succeeded", release.get("job", command)["status"], release.kubectl("logs", f"job/{command}"))
+
+        volume = release.get("pv", release.get("pvc/backups")["spec"]["volumeName"])["spec"]["local"]["path"]
+        release.shoal("keyspace", "drop", "app", "--yes")
+        run("env", f"SHOAL_TOKEN={release.token}", os.environ["SHOAL_PROGRAM"], "--url", url, "restore", f"{volume}/shoal")
+        self.assertEqual(release.keys(), keys)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2, buffer=True)
