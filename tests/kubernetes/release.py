@@ -102,9 +102,12 @@ class Release:
             "storageClassName": self.namespace, "capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"],
             "local": {"path": str(path)}, "nodeAffinity": {"required": anywhere}})
 
-    def upgrade(self, *values):
+    def apply(self, *values):
         self.values += values
         run("helm", "upgrade", "--install", "-n", self.namespace, "shoal", CHART, "--set", ",".join(self.values))
+
+    def upgrade(self, *values):
+        self.apply(*values)
         self.until_rolled_out()
 
     def until_rolled_out(self):

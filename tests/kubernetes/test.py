@@ -50,6 +50,10 @@ class Cluster(unittest.TestCase):
     def until_replicated(self):
         until(UNDER_REPLICATED, lambda: set(self.release.metric(UNDER_REPLICATED)), {0})
 
+    def until_owners(self, owners):
+        until("the owners and their zones", self.release.owners, owners)
+        until("the end of rebalancing", lambda: len(json.loads(self.release.shoal("cluster", "status", "--json"))["active"]), 1)
+
     def fill(self):
         """Writes 4 MB, and returns the keys."""
         keys = {f"old{number}" for number in range(1000)}
@@ -86,8 +90,7 @@ class Cluster(unittest.TestCase):
             self.lose_volume("shoal-2")
             # The kubelet has had several chances to find the node ready after it began to rebuild.
             until("shoal-2 rebuilds", lambda: self.is_catching_up("shoal-2"))
-            probes = self.readiness_probes("shoal-2")
-            until("further probes", lambda: self.readiness_probes("shoal-2") >= probes + 10)
+            self.after_probes("shoal-2", 10)
             self.assertTrue(self.is_catching_up("shoal-2"), "the rebuild has ended too early for this test")
             with self.assertRaisesRegex(CommandFailed, "disruption budget", msg="the eviction was granted"):
                 self.evict("shoal-1")
@@ -104,6 +107,10 @@ class Cluster(unittest.TestCase):
         members = json.loads(self.release.shoal("status", "--json"))["members"]
         return any(member["name"] == pod and member["catching_up"] for member in members)
 
+    def after_probes(self, pod, count):
+        before = self.readiness_probes(pod)
+        until("further probes", lambda: self.readiness_probes(pod) >= before + count)
+
     def readiness_probes(self, pod):
         uid = self.release.get("pod", pod)["metadata"]["uid"]
         lines = run("kubectl", "get", "--raw", "/api/v1/nodes/machine/proxy/metrics/probes").splitlines()
@@ -113,14 +120,22 @@ class Cluster(unittest.TestCase):
         release = self.install()
         keys, before = self.fill(), self.uids()
         three = {f"shoal-{number}": "east" for number in range(3)}
+        four = three | {"shoal-3": "west"}
         set_zone("west")
         with self.writing():
-            for owners in [three | {"shoal-3": "west"}, three, three | {"shoal-3": "west"}]:
-                if owners == three:
-                    release.shoal("cluster", "leave", "shoal-3", "--wait")
-                release.upgrade(f"replicas={len(owners)}")
-                until("the owners and their zones", release.owners, owners)
-                until("the end of rebalancing", lambda: len(json.loads(release.shoal("cluster", "status", "--json"))["active"]), 1)
+            release.upgrade("replicas=4")
+            self.until_owners(four)
+            release.shoal("cluster", "leave", "shoal-3", "--wait")
+            release.upgrade("replicas=3")
+            self.until_owners(three)
+
+            release.apply("replicas=4")
+            until("the remedy in the log", lambda: "shoal cluster join shoal-3" in release.kubectl("logs", "shoal-3"))
+            self.after_probes("shoal-3", 5)
+            self.assertEqual([is_ready(pod) for pod in release.pods()], [True, True, True, False])
+            release.shoal("cluster", "join", "shoal-3")
+            release.until_rolled_out()
+            self.until_owners(four)
         self.assertLessEqual(keys, release.keys())
         self.assertLess(before, self.uids(), "scaling has restarted a pod")
         # The only node of its zone has a replica of every key.
@@ -136,8 +151,7 @@ class Cluster(unittest.TestCase):
         # Without its peers, the node stays in the Service and has every key.
         release.kubectl("scale", "statefulset/shoal", "--replicas=1")
         release.until_rolled_out()
-        probes = self.readiness_probes("shoal-0")
-        until("further probes", lambda: self.readiness_probes("shoal-0") >= probes + 5)
+        self.after_probes("shoal-0", 5)
         self.assertEqual([key for key in keys if release.request("shoal", "GET", f"/v1/data/app/{key}?r=1")[0] != 200], [])
 
     def test_https_works_under_all_names_and_hosts_can_be_zones(self):
@@ -187,4 +201,4 @@ class Cluster(unittest.TestCase):
 
 
 if __name__ == "__main__":
-    unittest.main(verbosity=2, buffer=True)
+    unittest.main(verbosity=2)

@@ -8,6 +8,7 @@ image:
 imagePullSecrets: []
 
 # New nodes join by themselves. Before you decrease this, run `shoal cluster leave NAME --wait` for the last pods.
+# A node that has left needs `shoal cluster join NAME` to return.
 replicas: 3
 
 # An existing Secret with the cluster secret under the key `cluster`. Default: the release's name.

@@ -59,5 +59,7 @@ name: $(POD)
 listen: 0.0.0.0:7400
 advertise_peer: $(POD).{{ $ring }}
 seeds: {{ range until 3 }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $ring }}{{ end }}
+# Kubernetes stops a pod and removes it from the Service at the same time. Requests still arrive for a moment.
+shutdown_delay_ms: 10000
 web_origins: {{ include "shoal.origins" . | quote }}
 {{- end }}

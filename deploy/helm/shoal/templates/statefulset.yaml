@@ -55,9 +55,7 @@ spec:
             - { name: https, containerPort: 7400, protocol: TCP }
           startupProbe: { httpGet: { path: /healthz, port: 7400 }, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 900 }
           livenessProbe: { httpGet: { path: /healthz, port: 7400 }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
-          readinessProbe: { httpGet: { path: "/readyz?probe=kubernetes", port: 7400 }, periodSeconds: 2, timeoutSeconds: 5 }
-          # Kubernetes stops a pod and removes it from the Service at the same time. Requests still arrive for a moment.
-          lifecycle: { preStop: { sleep: { seconds: 5 } } }
+          readinessProbe: { httpGet: { path: "/readyz?exclude=peers", port: 7400 }, periodSeconds: 2, timeoutSeconds: 5 }
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/shoal }
