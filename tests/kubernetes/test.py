@@ -43,7 +43,8 @@ class Cluster(unittest.TestCase):
         """Checks that no write during the block fails or is lost, and that all replicas are complete in the end."""
         with Writer(self.release) as writer:
             yield
-        self.assertEqual(len(writer.failed), 0, "writes failed")
+        with self.subTest():
+            self.assertEqual(len(writer.failed), 0, "writes failed")
         self.assertEqual(writer.acknowledged - self.release.keys(), set(), "writes were lost")
         self.until_replicated()
 
@@ -198,7 +199,8 @@ class Cluster(unittest.TestCase):
         release.shoal("keyspace", "drop", "app", "--yes")
         run("env", f"SHOAL_TOKEN={release.token}", os.environ["SHOAL_PROGRAM"], "--url", url, "restore", f"{volume}/shoal")
         self.assertEqual(release.keys(), keys)
+        until("the time of the backup", lambda: min(release.metric("shoal_last_backup_timestamp_seconds")) > 0)
 
 
 if __name__ == "__main__":
-    unittest.main(verbosity=2)
+    unittest.main(verbosity=2, buffer=True)
