@@ -124,11 +124,14 @@ class Release:
         try:
             connection.connect()
             connection.sock = self.tls.wrap_socket(connection.sock, server_hostname="shoal" if host[0].isdigit() else host)
-            connection.request(method, path, body, {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"})
-            response = connection.getresponse()
-            return response.status, response.read().decode()
+            return self.send(connection, method, path, body)
         finally:
             connection.close()
+
+    def send(self, connection, method, path, body):
+        connection.request(method, path, body, {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"})
+        response = connection.getresponse()
+        return response.status, response.read().decode()
 
     def metric(self, name):
         """Returns the value at each node."""
@@ -151,18 +154,22 @@ def is_ready(pod):
 
 
 class Writer(threading.Thread):
-    """Writes up to 20 new keys a second through the Service until the end of its `with` block, and never retries."""
+    """Writes up to 20 new keys a second through the Service until the end of its `with` block, and never retries.
+    Every other write has a new connection. The rest share one, which stays open for as long as the node allows."""
 
     def __init__(self, release):
         super().__init__()
         self.release, self.stopped = release, threading.Event()
         self.acknowledged, self.failed = set(), []
+        self.shared = http.client.HTTPSConnection("shoal", 7400, timeout=30, context=release.tls)
 
     def run(self):
         for number in itertools.count():
+            write = "PUT", f"/v1/data/app/k{number}", str(number)
             try:
-                status, text = self.release.request("shoal", "PUT", f"/v1/data/app/k{number}", str(number))
+                status, text = self.release.send(self.shared, *write) if number % 2 else self.release.request("shoal", *write)
             except Exception as error:
+                self.shared.close()
                 status, text = 0, repr(error)
             if 200 <= status < 300:
                 self.acknowledged.add(f"k{number}")
@@ -178,5 +185,6 @@ class Writer(threading.Thread):
     def __exit__(self, *_):
         self.stopped.set()
         self.join()
+        self.shared.close()
         print(f"    {len(self.acknowledged)} writes acknowledged, {len(self.failed)} failed", *self.failed[:3], *self.failed[3:][-1:],
               sep="\n    ", flush=True)
