@@ -298,9 +298,9 @@ pub struct Row {
     pub collection: Bytes,
     /// The key.
     pub key: Bytes,
-    /// Canonical bytes of the merged object; empty if values were not requested.
+    /// Canonical bytes of the merged object; empty if values were not requested. Under `Query::select`, a JSON text.
     pub object: Bytes,
-    /// The object's sealed context; `None` if values were not requested.
+    /// The object's sealed context; `None` if values were not requested, or only some fields.
     pub context: Option<EncodedContext>,
 }
 

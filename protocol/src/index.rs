@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::is_within;
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use crate::codec;
+use crate::error::RequestError;
 pub use crate::id::IndexId;
 use crate::id::{KeyspaceId, Partition};
 use crate::query::{FieldPath, TERM_KEY_BYTES_MAX};
@@ -24,23 +25,40 @@ pub struct Index {
     pub spec: IndexSpec,
 }
 
-/// The rows and the field of an index.
+/// The rows and the fields of an index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IndexSpec {
     /// A collection with those below it, as in grants; empty for the whole keyspace.
     pub collection: Bytes,
-    /// The field.
-    pub path: FieldPath,
+    /// 1 to `INDEX_PATHS_MAX` different fields: those that queries test for equality, then the one that they sort by.
+    pub paths: Vec<FieldPath>,
     /// Whether the index serves queries of the whole keyspace, rather than of one collection at a time. `collection`
     /// must then be empty. Under layout `key`, nodes set this themselves.
     pub across: bool,
 }
 
 impl IndexSpec {
+    /// Checks the paths.
+    ///
+    /// # Errors
+    /// `BadRequest` if there are none or too many, or if one is repeated or is `__key__`.
+    pub fn check(&self) -> Result<(), RequestError> {
+        let reason = if !(1..=INDEX_PATHS_MAX).contains(&self.paths.len()) {
+            format!("an index has 1 to {INDEX_PATHS_MAX} paths")
+        } else if self.paths.iter().any(FieldPath::is_key) {
+            "`__key__` needs no index; leave it out".to_owned()
+        } else if self.paths.iter().enumerate().any(|(at, path)| self.paths[..at].contains(path)) {
+            "the paths of an index must differ".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::BadRequest { reason })
+    }
+
     /// Returns the id, a hash. Equal indexes of a keyspace therefore share their entries.
     #[must_use]
     pub fn id(&self) -> IndexId {
-        let hash = blake3::hash(&codec::encode(&(&self.collection, &self.path, self.across)));
+        let hash = blake3::hash(&codec::encode(&(&self.collection, &self.paths, self.across)));
         IndexId(u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at])))
     }
 
@@ -203,6 +221,8 @@ impl IndexPage {
 
 /// Most indexes of a keyspace.
 pub const INDEXES_COUNT_MAX: usize = 8;
+/// Most paths of an index. Each can add `TERM_KEY_BYTES_MAX` to an entry.
+pub const INDEX_PATHS_MAX: usize = 4;
 /// Most wild rows that a replica names.
 pub const WILD_COUNT_MAX: usize = 1_000;
 /// Most entries in a page: as many as a scan reads rows at a time.

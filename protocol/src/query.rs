@@ -6,38 +6,50 @@
 //! Invariants: each term of `merge(a, b)` is among the `IndexTerms` of `a` or of `b`, unless one of them is wild. The
 //! work is linear in the size of the object, for each path.
 
+mod aggregate;
 mod field;
 mod form;
 mod number;
 mod path;
 mod range;
+mod select;
 mod term;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use aggregate::{AGGREGATES_MAX, Aggregate, AggregateFunction, SUM_DIGITS_MAX, Totals};
 pub use field::{INDEX_TERMS_MAX, IndexTerms};
 pub use form::{QUERY_BYTES_MAX, QueryForm};
 pub use number::Number;
 pub use path::{FIELD_PATH_BYTES_MAX, FieldPath};
 pub use range::TermRange;
+pub use select::SELECT_PATHS_MAX;
 pub use term::{TERM_KEY_BYTES_MAX, Term, TermKey};
 
 use crate::error::RequestError;
+use crate::index::INDEX_PATHS_MAX;
 use crate::object::{Conflict, Object};
 use crate::time::WallTime;
 use field::TermSource;
 
-/// Which objects are wanted, and in which order.
+/// Which objects are wanted, in which order, and what of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query {
     /// Up to `CONDITIONS_MAX` conditions, which must all hold.
     pub conditions: Vec<Predicate>,
+    /// Branches of which one must hold as well, unless there are none. Each is a list like `conditions`, and is checked
+    /// by itself. Together they have up to `OR_CONDITIONS_MAX` conditions, and none on the key.
+    pub or: Vec<Vec<Predicate>>,
     /// The field to sort by; see `order_path` for the default.
     pub order: Option<FieldPath>,
     /// Whether terms, collections and keys descend.
     pub reverse: bool,
+    /// Up to `SELECT_PATHS_MAX` fields to return in place of the object; see `Row::object`. Empty for whole objects.
+    pub select: Vec<FieldPath>,
+    /// Up to `AGGREGATES_MAX` values to compute beside a count; see `Page::aggregates`.
+    pub aggregates: Vec<Aggregate>,
 }
 
 /// One condition of a query.
@@ -86,14 +98,79 @@ impl Query {
     /// Checks the limits.
     ///
     /// # Errors
-    /// There are too many conditions or choices, a text is too long, or a number is invalid.
+    /// There are too many conditions, choices or fields, a text is too long, a number is invalid, or parts of the query
+    /// exclude each other.
     pub fn check(&self) -> Result<(), QueryError> {
-        if self.conditions.len() > CONDITIONS_MAX {
-            return Err(QueryError::new("where", format!("too many conditions; use at most {CONDITIONS_MAX}")));
+        check_conditions("where", &self.conditions)?;
+        self.check_or()?;
+        if self.select.len() > SELECT_PATHS_MAX {
+            return Err(QueryError::new("select", format!("too many fields; name at most {SELECT_PATHS_MAX}")));
         }
-        self.conditions.iter().try_for_each(|Predicate { path, test }| {
-            test.check().map_err(|reason| QueryError::new(format!("where.{path}.{}", test.operator()), reason))
+        for (index, Aggregate { function, path }) in self.aggregates.iter().enumerate() {
+            let reason = if index >= AGGREGATES_MAX {
+                format!("too many aggregates; ask for at most {AGGREGATES_MAX} in one query")
+            } else if path.is_key() {
+                "the key is not a field; for the first or last key, use `limit` and `reverse`".to_owned()
+            } else if self.select.is_empty() {
+                continue;
+            } else {
+                "aggregates return no rows; remove `select`".to_owned()
+            };
+            return Err(QueryError::new(function.to_string(), reason));
+        }
+        Ok(())
+    }
+
+    fn check_or(&self) -> Result<(), QueryError> {
+        let all = || self.or.iter().flatten();
+        let values_count = |each: &Predicate| if let Test::In(choices) = &each.test { choices.len() } else { 1 };
+        if all().count() > OR_CONDITIONS_MAX || all().map(values_count).sum::<usize>() > CHOICES_MAX {
+            let reason = format!("use at most {OR_CONDITIONS_MAX} conditions and {CHOICES_MAX} values in all branches");
+            return Err(QueryError::new("where.or", reason));
+        }
+        for (index, branch) in self.or.iter().enumerate() {
+            let place = format!("where.or.{index}");
+            if branch.is_empty() {
+                return Err(QueryError::new(place, "the branch matches every row; give it a condition"));
+            }
+            if branch.iter().any(|each| each.path.is_key()) {
+                return Err(QueryError::new(place, "a branch cannot test the key; put that condition beside `or`"));
+            }
+            check_conditions(&place, branch)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether there is any condition, also in `or`.
+    #[must_use]
+    pub const fn has_conditions(&self) -> bool {
+        !self.conditions.is_empty() || !self.or.is_empty()
+    }
+
+    /// Returns whether the query needs the content of rows, and so is more than a scan.
+    #[must_use]
+    pub const fn reads_fields(&self) -> bool {
+        self.has_conditions() || self.order.is_some() || !self.select.is_empty() || !self.aggregates.is_empty()
+    }
+
+    /// Returns a query for each branch of `or`: its conditions, and the outer ones on other fields. Each matching row
+    /// matches one of them. Its position can lie outside the `ranges` of a branch that tests the order field.
+    pub fn branches(&self) -> impl Iterator<Item = Self> {
+        self.or.iter().map(move |branch| {
+            let outer = self.conditions.iter().filter(|outer| branch.iter().all(|own| own.path != outer.path));
+            let conditions = branch.iter().chain(outer).cloned().collect();
+            Self { conditions, order: self.order_path().cloned(), reverse: self.reverse, ..Self::default() }
         })
+    }
+
+    /// Returns the paths of the index that serves the query best: the fields with `eq`, then the order field.
+    #[must_use]
+    pub fn index_paths(&self) -> Vec<FieldPath> {
+        let order = self.order_path();
+        let equal = self.paths().filter(|path| {
+            !path.is_key() && order != Some(*path) && self.tests(path).any(|test| matches!(test, Test::Eq(_)))
+        });
+        equal.take(INDEX_PATHS_MAX - 1).chain(order).cloned().collect()
     }
 
     /// Returns the field that sorts the results: `order`, or else the only field with range conditions. `None` stands
@@ -116,7 +193,7 @@ impl Query {
     pub fn position(&self, object: &Object, conflict: Conflict, wall: WallTime) -> Option<TermKey> {
         if object.is_absent(conflict, wall) {
             None
-        } else if self.paths().next().is_none() {
+        } else if self.paths().next().is_none() && self.or.is_empty() {
             Some(TermKey::NONE)
         } else {
             self.locate(TermSource::Shown(&object.view(conflict, wall)))
@@ -129,24 +206,67 @@ impl Query {
         self.locate(TermSource::Json(json)).is_some()
     }
 
-    /// Returns how often `position` goes through an object at most: once for each path, and at least once.
+    /// Returns how often `position`, `project` and `totals` go through an object: once for each path, and at least once.
     #[must_use]
     pub fn passes_count(&self) -> usize {
-        self.paths().count().max(1)
+        let branches: usize = self.or.iter().map(|branch| Conjunction::of(branch).paths().count()).sum();
+        let depth = self.select.iter().map(|path| path.fields().len()).max().unwrap_or(0);
+        (self.paths().count() + branches + depth + self.aggregates.len()).max(1)
     }
 
-    /// Returns each path of the query once.
+    fn outer(&self) -> Conjunction<'_> {
+        Conjunction { conditions: &self.conditions, order: self.order_path(), reverse: self.reverse }
+    }
+
+    /// Returns each path outside of `or` once.
     fn paths(&self) -> impl Iterator<Item = &FieldPath> {
-        let all = || self.conditions.iter().map(|each| &each.path).chain(&self.order);
-        all().enumerate().filter(move |(at, path)| !all().take(*at).any(|other| other == *path)).map(|(_, path)| path)
+        self.outer().paths()
     }
 
     fn tests<'a>(&'a self, path: &'a FieldPath) -> impl Iterator<Item = &'a Test> {
-        self.conditions.iter().filter(move |each| each.path == *path).map(|each| &each.test)
+        Conjunction::of(&self.conditions).tests(path)
     }
 
     fn locate(&self, source: TermSource<'_>) -> Option<TermKey> {
-        let order = self.order_path();
+        let position = self.outer().locate(source)?;
+        let has_branch = self.or.iter().any(|branch| Conjunction::of(branch).locate(source).is_some());
+        (has_branch || self.or.is_empty()).then_some(position)
+    }
+}
+
+fn check_conditions(place: &str, conditions: &[Predicate]) -> Result<(), QueryError> {
+    if conditions.len() > CONDITIONS_MAX {
+        return Err(QueryError::new(place, format!("too many conditions; use at most {CONDITIONS_MAX}")));
+    }
+    conditions.iter().try_for_each(|Predicate { path, test }| {
+        test.check().map_err(|reason| QueryError::new(format!("{place}.{path}.{}", test.operator()), reason))
+    })
+}
+
+/// Conditions that must all hold: the outer ones of a query with its order, or one branch.
+#[derive(Clone, Copy)]
+struct Conjunction<'a> {
+    conditions: &'a [Predicate],
+    order: Option<&'a FieldPath>,
+    reverse: bool,
+}
+
+impl<'a> Conjunction<'a> {
+    const fn of(conditions: &'a [Predicate]) -> Self {
+        Self { conditions, order: None, reverse: false }
+    }
+
+    /// Returns each path once.
+    fn paths(self) -> impl Iterator<Item = &'a FieldPath> {
+        let all = move || self.conditions.iter().map(|each| &each.path).chain(self.order);
+        all().enumerate().filter(move |(at, path)| !all().take(*at).any(|other| other == *path)).map(|(_, path)| path)
+    }
+
+    fn tests(self, path: &'a FieldPath) -> impl Iterator<Item = &'a Test> {
+        self.conditions.iter().filter(move |each| each.path == *path).map(|each| &each.test)
+    }
+
+    fn locate(self, source: TermSource<'_>) -> Option<TermKey> {
         let mut position = TermKey::NONE;
         for path in self.paths() {
             let tests: Vec<&Test> = self.tests(path).collect();
@@ -163,7 +283,7 @@ impl Query {
             if is_excluded || lacks_term || tests.contains(&&Test::Exists(!exists)) {
                 return None;
             }
-            if order == Some(path) {
+            if self.order == Some(path) {
                 position = first?.key();
             }
         }
@@ -229,6 +349,12 @@ impl Test {
 }
 
 impl QueryError {
+    /// Returns the error for an `or` within or beside another one.
+    #[must_use]
+    pub fn second_or(place: impl Into<String>) -> Self {
+        Self::new(place, "a query has one `or`; use `in`, or list each combination as a branch")
+    }
+
     fn new(place: impl Into<String>, reason: impl Into<String>) -> Self {
         let mut place = place.into();
         place.truncate(place.floor_char_boundary(PLACE_BYTES_MAX));
@@ -244,7 +370,9 @@ impl From<QueryError> for RequestError {
 
 /// Most conditions of a query. Each operator counts as one.
 pub const CONDITIONS_MAX: usize = 16;
-/// Most values of an `in`. Each is a range of its own in an index.
+/// Most conditions in all branches of an `or`.
+pub const OR_CONDITIONS_MAX: usize = 32;
+/// Most values of an `in`, and of all branches of an `or`. Each is a range of its own in an index.
 pub const CHOICES_MAX: usize = 100;
 /// Longest text in a condition, in bytes. Guess: longer than the names and URLs that people look up.
 pub const OPERAND_BYTES_MAX: usize = 4 << 10;

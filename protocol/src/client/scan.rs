@@ -98,7 +98,7 @@ pub struct Find {
     pub scan: Scan,
     /// The conditions and the order. The order is descending if the query or the scan says `reverse`.
     pub query: Query,
-    /// Whether the page has only the number of its rows. Its cursor then continues only a count.
+    /// Whether the page has only the number of its rows, and the query's aggregates. Its cursor then continues only a count.
     pub count: bool,
 }
 
@@ -125,6 +125,9 @@ pub struct Page {
     /// The name of the index that has named the rows.
     #[serde(default)]
     pub index: Option<String>,
+    /// The value of each aggregate of the query over the rows that `count` counts, as JSON. `Totals` combines pages.
+    #[serde(default)]
+    pub aggregates: Vec<String>,
 }
 
 /// The cursor of a page. Its text form is base64url without padding, and is the same in all clients.

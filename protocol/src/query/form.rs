@@ -3,17 +3,17 @@
 //! Shape: `{"where": {"done": false, "due": {"ge": 1, "lt": 20}}, "order": "due", "limit": 20}`.
 //! Invariants: unknown members are refused. Each error names its member, and says what to write instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 
-use super::{CONDITIONS_MAX, FieldPath, Predicate, Query, QueryError, Term, Test};
+use super::{Aggregate, AggregateFunction, Conjunction, CONDITIONS_MAX, FieldPath, Predicate, Query, QueryError, Term, Test};
 use crate::json;
 
 /// A query with the members that choose its page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueryForm {
-    /// The members `where`, `order` and `reverse`.
+    /// The members `where`, `order`, `reverse`, `select`, `sum`, `min` and `max`.
     pub query: Query,
     /// Most rows of the page; at least 1.
     pub limit: Option<u32>,
@@ -25,7 +25,7 @@ pub struct QueryForm {
     pub to: Option<String>,
     /// The beginning of all keys.
     pub prefix: Option<String>,
-    /// Whether the number of rows is wanted in their place.
+    /// Whether the number of rows is wanted in their place. Aggregates imply it.
     pub count: bool,
 }
 
@@ -43,7 +43,14 @@ impl QueryForm {
             match name.as_str() {
                 _ if !seen.insert(name.clone()) => return Err(QueryError::new(&name, "given twice; remove one")),
                 "where" if json == "null" => {}
-                "where" => form.query.conditions = Query::parse_where(json)?,
+                "where" => {
+                    let Query { conditions, or, .. } = Query::parse_where(json)?;
+                    (form.query.conditions, form.query.or) = (conditions, or);
+                }
+                "select" => form.query.select = paths(&name, json)?,
+                "sum" => form.add_aggregates(AggregateFunction::Sum, json)?,
+                "min" => form.add_aggregates(AggregateFunction::Min, json)?,
+                "max" => form.add_aggregates(AggregateFunction::Max, json)?,
                 "order" => {
                     let order: Option<String> =
                         typed(&name, json, r#"name one field, as in "due"; `reverse` descends"#)?;
@@ -62,7 +69,19 @@ impl QueryForm {
                 _ => return Err(QueryError::new(&name, UNKNOWN_MEMBER)),
             }
         }
+        form.query.check()?;
+        if form.count && !form.query.select.is_empty() {
+            return Err(QueryError::new("count", "a count returns no rows; remove `select`"));
+        }
+        form.count |= !form.query.aggregates.is_empty();
         Ok(form)
+    }
+
+    fn add_aggregates(&mut self, function: AggregateFunction, json: &str) -> Result<(), QueryError> {
+        let paths = paths(&function.to_string(), json)?;
+        self.query.aggregates.extend(paths.into_iter().map(|path| Aggregate { function, path }));
+        self.query.aggregates.sort_by_key(|aggregate| aggregate.function as u8);
+        Ok(())
     }
 }
 
@@ -71,45 +90,105 @@ impl Query {
     ///
     /// # Errors
     /// The text is not an object of conditions, or they exceed a limit.
-    pub fn parse_where(json: &str) -> Result<Vec<Predicate>, QueryError> {
+    pub fn parse_where(json: &str) -> Result<Self, QueryError> {
         let mut query = Self::default();
-        for (field, json) in members("where", json, r#"{"done": false, "due": {"lt": 20}}"#)? {
-            let place = format!("where.{field}");
-            let path = path(&place, &field)?;
-            if !json.starts_with('{') {
-                let test = Test::parse("eq", json).map_err(|reason| QueryError::new(place, reason))?;
-                query.conditions.push(Predicate { path, test });
-                continue;
-            }
-
-            let tests = members(&place, json, r#"{"lt": 20}"#)?;
-            if tests.is_empty() {
-                return Err(QueryError::new(place, format!("no operator; use {OPERATORS}")));
-            }
-            for (operator, operand) in tests {
-                let wrong = |reason| QueryError::new(format!("{place}.{operator}"), reason);
-                let test = Test::parse(&operator, operand).map_err(wrong)?;
-                query.conditions.push(Predicate { path: path.clone(), test });
+        for (field, json) in members("where", json, WHERE_EXAMPLE)? {
+            if is_or(&field, json) && query.or.is_empty() {
+                query.or = branches(json)?;
+            } else {
+                query.conditions.extend(conditions("where", &field, json)?);
             }
         }
-        query.check().map(|()| query.conditions)
+        query.check().map(|()| query)
     }
 
     /// Returns the member `where`.
     #[must_use]
     pub fn where_json(&self) -> String {
-        let tested = self.paths().filter(|path| self.tests(path).next().is_some());
-        json::object(tested.map(|path| {
-            (path.to_string(), json::object(self.tests(path).map(|test| (test.operator(), test.operand()))))
-        }))
+        let branches = self.or.iter().map(|branch| json::object(conditions_json(branch)));
+        let or = (!self.or.is_empty()).then(|| ("or".to_owned(), json::array(branches)));
+        json::object(conditions_json(&self.conditions).chain(or))
     }
 
     /// Returns the text that `QueryForm::parse` reads as this query.
     #[must_use]
     pub fn to_json(&self) -> String {
-        let order = self.order.as_ref().map(|order| ("order", json::quoted(&order.to_string())));
-        json::object([("where", self.where_json()), ("reverse", self.reverse.to_string())].into_iter().chain(order))
+        let quoted = |path: &FieldPath| json::quoted(&path.to_string());
+        let mut members = vec![("where".to_owned(), self.where_json()), ("reverse".to_owned(), self.reverse.to_string())];
+        members.extend(self.order.as_ref().map(|order| ("order".to_owned(), quoted(order))));
+        members.push(("select".to_owned(), json::array(self.select.iter().map(quoted))));
+        for function in AggregateFunction::ALL {
+            let own = self.aggregates.iter().filter(|each| each.function == function);
+            members.push((function.to_string(), json::array(own.map(|each| quoted(&each.path)))));
+        }
+        json::object(members.into_iter().filter(|(_, json)| json != "[]"))
     }
+}
+
+impl Aggregate {
+    /// Returns a count and the JSON `values` of aggregates as members of an object: `"count":2,"sum":{"price":1.5}`.
+    #[must_use]
+    pub fn members_json(aggregates: &[Self], count: u64, values: &[String]) -> String {
+        let mut members = vec![format!(r#""count":{count}"#)];
+        for function in AggregateFunction::ALL {
+            let own = aggregates.iter().zip(values).filter(|(each, _)| each.function == function);
+            let own: BTreeMap<String, &String> = own.map(|(each, value)| (each.path.to_string(), value)).collect();
+            if !own.is_empty() {
+                members.push(format!(r#""{function}":{}"#, json::object(own)));
+            }
+        }
+        members.join(",")
+    }
+}
+
+/// Returns whether a member of `where` lists branches. No condition is an array, so a field can be named `or`, too.
+fn is_or(field: &str, json: &str) -> bool {
+    field == "or" && json.starts_with('[')
+}
+
+fn branches(json: &str) -> Result<Vec<Vec<Predicate>>, QueryError> {
+    let mut texts = Vec::new();
+    if json::each_element(json, &mut |text| texts.push(text)).is_err() || texts.is_empty() {
+        return Err(QueryError::new("where.or", r#"no branch; list some, as in [{"done": true}, {"due": 5}]"#));
+    }
+    let mut branches = Vec::new();
+    for (index, text) in texts.into_iter().enumerate() {
+        let (place, mut branch) = (format!("where.or.{index}"), Vec::new());
+        for (field, json) in members(&place, text, WHERE_EXAMPLE)? {
+            branch.extend(conditions(&place, &field, json)?);
+        }
+        branches.push(branch);
+    }
+    Ok(branches)
+}
+
+/// Reads the conditions on one field.
+fn conditions(parent: &str, field: &str, json: &str) -> Result<Vec<Predicate>, QueryError> {
+    let place = format!("{parent}.{field}");
+    if is_or(field, json) {
+        return Err(QueryError::second_or(place));
+    }
+    let path = path(&place, field)?;
+    if !json.starts_with('{') {
+        let test = Test::parse("eq", json).map_err(|reason| QueryError::new(place, reason))?;
+        return Ok(vec![Predicate { path, test }]);
+    }
+
+    let tests = members(&place, json, r#"{"lt": 20}"#)?;
+    if tests.is_empty() {
+        return Err(QueryError::new(place, format!("no operator; use {OPERATORS}")));
+    }
+    let condition = |(operator, operand): (String, &str)| match Test::parse(&operator, operand) {
+        Ok(test) => Ok(Predicate { path: path.clone(), test }),
+        Err(reason) => Err(QueryError::new(format!("{place}.{operator}"), reason)),
+    };
+    tests.into_iter().map(condition).collect()
+}
+
+fn conditions_json(conditions: &[Predicate]) -> impl Iterator<Item = (String, String)> {
+    let all = Conjunction::of(conditions);
+    all.paths()
+        .map(move |path| (path.to_string(), json::object(all.tests(path).map(|test| (test.operator(), test.operand())))))
 }
 
 impl Test {
@@ -189,10 +268,22 @@ fn path(place: &str, text: &str) -> Result<FieldPath, QueryError> {
     FieldPath::parse(text).map_err(|error| QueryError::new(place, error.reason))
 }
 
+/// Reads one path, or an array of them.
+fn paths(place: &str, json: &str) -> Result<Vec<FieldPath>, QueryError> {
+    let remedy = r#"name one or more fields, as in ["price", "customer.city"]"#;
+    let texts = match typed::<Vec<String>>(place, json, remedy) {
+        Ok(texts) if !texts.is_empty() => texts,
+        Ok(_) | Err(_) => Vec::from_iter(typed::<Option<String>>(place, json, remedy)?),
+    };
+    texts.iter().map(|text| path(place, text)).collect()
+}
+
 /// Longest JSON form of a query, in bytes. Reading it takes about a millisecond.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
 
+const WHERE_EXAMPLE: &str = r#"{"done": false, "due": {"lt": 20}}"#;
 const OPERATORS: &str = "eq, ne, lt, le, gt, ge, prefix, in or exists";
 const NOT_A_SCALAR: &str = r#"use a string, a number, a boolean or null; for one of several values, use {"in": [...]}"#;
 const UNKNOWN_MEMBER: &str =
-    "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix and count";
+    "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, \
+     select, count, sum, min and max";

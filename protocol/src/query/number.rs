@@ -7,6 +7,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
 /// A number of JSON with all its digits. `Display` writes JSON.
@@ -15,6 +16,8 @@ use serde::{Deserialize, Serialize};
 pub struct Number(pub(super) Bytes);
 
 impl Number {
+    pub(super) const ZERO: Self = Self(Bytes::from_static(&[ZERO, 0, 0]));
+
     /// Reads a text that is known to be a number of JSON.
     pub(super) fn from_valid_json(json: &str) -> Self {
         let (mantissa, power) = json.split_once(['e', 'E']).unwrap_or((json, "0"));
@@ -25,7 +28,7 @@ impl Number {
         bytes.extend([0; HEAD_BYTES]);
         bytes.extend(mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0'));
         if bytes.len() == HEAD_BYTES {
-            return Self(Bytes::from_static(&[ZERO, 0, 0]));
+            return Self::ZERO;
         }
         let exponent = i64::from(power) + (bytes.len() - HEAD_BYTES) as i64 - fraction_count as i64;
         while bytes.pop_if(|digit| *digit == b'0').is_some() {}
@@ -56,6 +59,50 @@ impl Number {
         *self == Self::from_valid_json(&self.to_string())
     }
 
+    /// Returns the exact sum. The work grows with the `width` of both numbers.
+    pub(super) fn plus(&self, other: &Self) -> Self {
+        if *self == Self::ZERO {
+            return other.clone();
+        }
+        let scale = self.scale().max(other.scale());
+        let scaled = |number: &Self| {
+            let zeros = "0".repeat(scale - number.scale());
+            (number.to_plain().replace('.', "") + zeros.as_str()).parse::<BigInt>().unwrap_or_default()
+        };
+        Self::from_valid_json(&format!("{}e-{scale}", scaled(self) + scaled(other)))
+    }
+
+    /// Returns the number of digits before the decimal point or after it, whichever is greater.
+    pub(super) fn width(&self) -> usize {
+        self.scale().max(usize::try_from(self.exponent()).unwrap_or(0))
+    }
+
+    /// Returns JSON without an exponent.
+    pub(super) fn to_plain(&self) -> String {
+        let [_, _, digits @ .., mask] = &self.0[..] else { return "0".to_owned() };
+        let sign = if *mask == 0 { "" } else { "-" };
+        let mut digits = digits.iter().map(|digit| char::from(digit ^ mask));
+        let whole_count = usize::try_from(self.exponent()).unwrap_or(0);
+        let whole: String = digits.by_ref().take(whole_count).collect();
+        let fraction: String = digits.collect();
+
+        let point = if fraction.is_empty() { "" } else { "." };
+        let (width, scale) = (whole_count.max(1), self.scale());
+        let zeros = "0".repeat(scale.saturating_sub(fraction.len()));
+        format!("{sign}{whole:0<width$}{point}{zeros}{fraction}")
+    }
+
+    /// Returns the number of digits after the decimal point.
+    fn scale(&self) -> usize {
+        usize::try_from(self.0.len().saturating_sub(HEAD_BYTES + 1) as i64 - self.exponent()).unwrap_or(0)
+    }
+
+    /// Returns the `e` of 0.DIGITS × 10^e; 0 for zero.
+    fn exponent(&self) -> i64 {
+        let [high, low, _, .., mask] = &self.0[..] else { return 0 };
+        i64::from(u16::from_be_bytes([high ^ mask, low ^ mask])) - BIAS
+    }
+
     /// Returns the length of the number with which `bytes` begin.
     pub(super) fn length_in(bytes: &[u8]) -> Option<usize> {
         let end = if *bytes.first()? < ZERO { u8::MAX } else { 0 };
@@ -65,9 +112,9 @@ impl Number {
 
 impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [high, low, first, rest @ .., mask] = &self.0[..] else { return f.write_str("0") };
+        let [_, _, first, rest @ .., mask] = &self.0[..] else { return f.write_str("0") };
         let sign = if *mask == 0 { "" } else { "-" };
-        let power = i64::from(u16::from_be_bytes([high ^ mask, low ^ mask])) - BIAS - 1;
+        let power = self.exponent() - 1;
         let first = char::from(first ^ mask);
         let rest: String = rest.iter().map(|digit| char::from(digit ^ mask)).collect();
         match usize::try_from(power) {

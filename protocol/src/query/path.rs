@@ -49,6 +49,26 @@ impl FieldPath {
         }
     }
 
+    /// Reads paths with commas between them, as in `state,customer.id`.
+    ///
+    /// # Errors
+    /// As for `parse`.
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, QueryError> {
+        let mut is_escaped = false;
+        let is_separator = |character: char| {
+            let is_separator = character == ',' && !is_escaped;
+            is_escaped = character == '\\' && !is_escaped;
+            is_separator
+        };
+        text.split(is_separator).map(Self::parse).collect()
+    }
+
+    /// Returns the text that `parse_list` reads as these paths.
+    #[must_use]
+    pub fn join(paths: &[Self]) -> String {
+        paths.iter().map(Self::to_string).collect::<Vec<_>>().join(",")
+    }
+
     /// Returns the fields, from the outermost one.
     #[must_use]
     pub fn fields(&self) -> &[String] {

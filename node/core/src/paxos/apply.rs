@@ -89,7 +89,7 @@ fn patched(state: &Versioned, patch: &Value, filter: Option<&str>) -> Result<Val
         None if filter.is_some() => return Err(Unmet::Absent),
         None => b"null",
     };
-    let matches = |conditions| Query { conditions, ..Query::default() }.matches_json(target);
+    let matches = |query: Query| query.matches_json(target);
     if filter.is_some_and(|filter| !Query::parse_where(filter).is_ok_and(matches)) {
         return Err(Unmet::Unmatched { version: state.ledger.version });
     }

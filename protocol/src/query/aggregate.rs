@@ -1,0 +1,161 @@
+//! Aggregates: `sum`, `min` and `max` of a field, over the rows that match.
+//!
+//! Shape: each row has `Totals`, which merge into those of a range, a page and the whole result. They are computed from
+//! the document as a read shows it, so a field with siblings counts once. Source: docs/documents.md#aggregates.
+//! Invariant: sums are exact, so their value does not depend on how rows are divided into pages.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::field::TermSource;
+use super::select::shown_json;
+use super::{FieldPath, Number, OPERAND_BYTES_MAX, Query, Term};
+use crate::error::RequestError;
+use crate::object::Conflict;
+use crate::time::WallTime;
+
+/// A function of one field, over all rows that match.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Aggregate {
+    /// What to compute.
+    pub function: AggregateFunction,
+    /// The field. Each element of an array counts.
+    pub path: FieldPath,
+}
+
+/// What an aggregate computes. `Display` writes its member of the JSON form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AggregateFunction {
+    /// The exact sum of all numbers; 0 if there are none. Other types are skipped.
+    Sum,
+    /// The least term other than `null`; `null` if there is none.
+    Min,
+    /// The greatest term other than `null`; `null` if there is none.
+    Max,
+}
+
+/// The aggregates of a query over some rows. The default stands for no rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals(Vec<Total>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Total {
+    Value(Term),
+    /// The digits of a sum, or the bytes of another term, that have exceeded the limit.
+    Overflow(usize),
+}
+
+impl Query {
+    /// Returns the aggregates of one encoded object, for a reader at the time `wall`. Conditions are not checked.
+    #[must_use]
+    pub fn totals(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Totals {
+        if self.aggregates.is_empty() {
+            return Totals::default();
+        }
+        shown_json(object, conflict, wall).map(|json| self.totals_of_json(json.as_bytes())).unwrap_or_default()
+    }
+
+    /// Does the same for the JSON of a document.
+    #[must_use]
+    pub fn totals_of_json(&self, json: &[u8]) -> Totals {
+        let total = |Aggregate { function, path }: &Aggregate| {
+            let mut total = Total::empty(*function);
+            TermSource::Json(json).each_term(path, &mut |term| total.add(*function, term));
+            total
+        };
+        Totals(self.aggregates.iter().map(total).collect())
+    }
+}
+
+impl Totals {
+    /// Reads `Page::aggregates`; `None` if a text is not a scalar of JSON.
+    #[must_use]
+    pub fn from_json(values: &[String]) -> Option<Self> {
+        values.iter().map(|json| Term::from_json(json).map(Total::Value)).collect::<Option<_>>().map(Self)
+    }
+
+    /// Adds the totals of other rows.
+    pub fn merge(&mut self, aggregates: &[Aggregate], other: Self) {
+        self.fill(aggregates);
+        for ((total, other), aggregate) in self.0.iter_mut().zip(other.0).zip(aggregates) {
+            match other {
+                Total::Value(term) => total.add(aggregate.function, term),
+                Total::Overflow(_) => *total = other,
+            }
+        }
+    }
+
+    /// Returns the value of each aggregate as JSON, as in `Page::aggregates`. A sum has no exponent.
+    ///
+    /// # Errors
+    /// `Limit`: `sum_digits` beyond `SUM_DIGITS_MAX`, or `min_max_bytes` for a term beyond `OPERAND_BYTES_MAX`.
+    pub fn into_json(mut self, aggregates: &[Aggregate]) -> Result<Vec<String>, RequestError> {
+        self.fill(aggregates);
+        let json = |(total, aggregate): (Total, &Aggregate)| match total {
+            Total::Value(Term::Number(number)) if number.width() <= SUM_DIGITS_MAX => Ok(number.to_plain()),
+            Total::Value(term) => Ok(term.to_string()),
+            Total::Overflow(actual) => {
+                let (limit, max) = match aggregate.function {
+                    AggregateFunction::Sum => ("sum_digits", SUM_DIGITS_MAX),
+                    AggregateFunction::Min | AggregateFunction::Max => ("min_max_bytes", OPERAND_BYTES_MAX),
+                };
+                Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
+            }
+        };
+        self.0.into_iter().zip(aggregates).map(json).collect()
+    }
+
+    /// Returns the bytes of all texts and numbers.
+    #[must_use]
+    pub fn bytes_count(&self) -> usize {
+        self.0.iter().map(|total| if let Total::Value(term) = total { term.bytes_count() } else { 0 }).sum()
+    }
+
+    fn fill(&mut self, aggregates: &[Aggregate]) {
+        let missing = aggregates.iter().skip(self.0.len());
+        self.0.extend(missing.map(|aggregate| Total::empty(aggregate.function)));
+    }
+}
+
+impl Total {
+    fn empty(function: AggregateFunction) -> Self {
+        Self::Value(if function == AggregateFunction::Sum { Term::Number(Number::ZERO) } else { Term::Null })
+    }
+
+    fn add(&mut self, function: AggregateFunction, term: Term) {
+        let Self::Value(value) = self else { return };
+        if function == AggregateFunction::Sum {
+            if let (Term::Number(sum), Term::Number(number)) = (&*value, term) {
+                let sum = if number.width() > SUM_DIGITS_MAX { number } else { sum.plus(&number) };
+                let width = sum.width();
+                *self = if width > SUM_DIGITS_MAX { Self::Overflow(width) } else { Self::Value(Term::Number(sum)) };
+            }
+        } else if term.bytes_count() > OPERAND_BYTES_MAX {
+            *self = Self::Overflow(term.bytes_count());
+        } else if term != Term::Null && (*value == Term::Null || (term < *value) == (function == AggregateFunction::Min)) {
+            *value = term;
+        }
+    }
+}
+
+impl AggregateFunction {
+    /// All functions.
+    pub const ALL: [Self; 3] = [Self::Sum, Self::Min, Self::Max];
+}
+
+impl fmt::Display for AggregateFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Sum => "sum",
+            Self::Min => "min",
+            Self::Max => "max",
+        })
+    }
+}
+
+/// Most aggregates of a query. Each is a pass through every matching row.
+pub const AGGREGATES_MAX: usize = 8;
+/// Most digits of a sum, and of each number in it, on either side of the decimal point. Every double fits.
+pub const SUM_DIGITS_MAX: usize = 400;
