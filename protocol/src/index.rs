@@ -11,7 +11,7 @@ use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use crate::codec;
 use crate::error::RequestError;
 pub use crate::id::IndexId;
-use crate::id::{KeyspaceId, Partition};
+use crate::id::{KeyspaceId, Partition, ReplicationClass};
 use crate::query::{FieldPath, TERM_KEY_BYTES_MAX};
 
 /// An index of a keyspace.
@@ -149,28 +149,52 @@ pub struct IndexProgress {
     pub bytes: u64,
 }
 
-/// A request for a page of an index in one partition.
+/// A request for a page of an index: the union of some ranges in some partitions, in one order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerLookup {
-    /// The partition.
-    pub partition: Partition,
+    /// The class of the partitions.
+    pub class: ReplicationClass,
+    /// Their indexes.
+    pub partitions: Vec<u16>,
     /// The keyspace.
     pub keyspace: KeyspaceId,
     /// The index.
     pub index: IndexId,
     /// The collection. An index with `across` ignores it.
     pub collection: Bytes,
-    /// The lower bound, inclusive. Bounds can have any bytes.
-    pub from: IndexEntry,
-    /// The upper bound, exclusive.
-    pub to: Option<IndexEntry>,
+    /// They can overlap.
+    pub ranges: Vec<LookupRange>,
     /// Descending order.
     pub reverse: bool,
     /// Most entries, 1..=`LOOKUP_COUNT_MAX`. A page also ends after `LOOKUP_BYTES_MAX`.
     pub entries_max: u32,
 }
 
+/// Consecutive entries of an index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LookupRange {
+    /// The bytes with which their terms begin. The bounds and the page leave them out, so they do not affect the order.
+    pub prefix: Bytes,
+    /// The lower bound, inclusive. Bounds can have any bytes.
+    pub from: IndexEntry,
+    /// The upper bound, exclusive.
+    pub to: Option<IndexEntry>,
+}
+
 impl PeerLookup {
+    /// Returns the partitions with their class.
+    pub fn each_partition(&self) -> impl Iterator<Item = Partition> {
+        self.partitions.iter().map(move |&index| Partition { class: self.class, index })
+    }
+
+    /// Returns the memory of the ranges.
+    #[must_use]
+    pub fn query_bytes(&self) -> usize {
+        let bounds = self.ranges.iter().flat_map(|range| range.to.iter().chain([&range.from]));
+        let rest = self.ranges.iter().map(|range| size_of::<LookupRange>() + range.prefix.len());
+        bounds.map(IndexEntry::bytes_count).chain(rest).sum()
+    }
+
     /// Returns the most bytes that the entries of the page can have, without its wild rows.
     #[must_use]
     pub fn entries_bytes_max(&self) -> usize {
@@ -191,6 +215,12 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
+    /// Returns the bytes of the term and the names.
+    #[must_use]
+    pub fn bytes_count(&self) -> usize {
+        self.term.len() + self.collection.len() + self.key.len()
+    }
+
     /// Returns the least bound above this entry.
     #[must_use]
     pub fn successor(&self) -> Self {
@@ -214,7 +244,7 @@ impl IndexPage {
     /// Returns the bytes of all terms and names.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
-        let entries = self.entries.iter().map(|entry| entry.term.len() + entry.collection.len() + entry.key.len());
+        let entries = self.entries.iter().map(IndexEntry::bytes_count);
         entries.chain(self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len())).sum()
     }
 }

@@ -9,6 +9,7 @@
 mod refusal;
 mod scan;
 mod stream;
+mod summary;
 
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
 
 pub use refusal::Refusal;
-pub use scan::{PeerScan, RowSummary, Summarize};
+pub use scan::{ListRequest, PeerScan};
+pub use summary::{Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize};
 pub use stream::LinkStream;
 
 /// The first frame in each direction between two nodes.
@@ -136,8 +138,8 @@ pub enum ReplicaRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         footprint: Option<Footprint>,
     },
-    /// Read rows of one partition in order. Response: `Rows` or `Summaries`. Only synced data is returned, including
-    /// vacant objects.
+    /// Read rows of one partition in order. Response: `Rows`, `Summaries` or `Ranges`. Only synced data is returned,
+    /// including vacant objects.
     Scan(Box<PeerScan>),
     /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as the check has
     /// passed, then `Applied` once it is synced; or `Refused`. It can be repeated at any replica.
@@ -224,8 +226,15 @@ pub enum ReplicaRequest {
     },
     /// Name keys from the change feed, for a backup. Response: `ChangedKeys`.
     ChangedKeys(PeerChanges),
-    /// Name keys from an index. Response: `Entries`, once the writes that have shaped it are synced.
+    /// Name keys from an index in one store. Response: `Entries`, once the writes that have shaped it are synced.
     Lookup(Box<PeerLookup>),
+    /// Read several lists, in any stores of the receiver. Response: `Batch`.
+    Batch {
+        /// The keyspace of all lists.
+        keyspace: KeyspaceId,
+        /// Each is served or refused by itself.
+        lists: Vec<ListRequest>,
+    },
 }
 
 impl ReplicaRequest {
@@ -246,6 +255,7 @@ impl ReplicaRequest {
             Self::Scan(scan) => scan.keyspace,
             Self::ChangedKeys(request) => request.keyspace,
             Self::Lookup(lookup) => lookup.keyspace,
+            Self::Batch { keyspace, .. } => *keyspace,
         }
     }
 
@@ -262,7 +272,7 @@ impl ReplicaRequest {
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => Some(place),
-            Self::Watch(_) | Self::Scan(_) | Self::ChangedKeys(_) | Self::Lookup(_) => None,
+            Self::Watch(_) | Self::Scan(_) | Self::ChangedKeys(_) | Self::Lookup(_) | Self::Batch { .. } => None,
         }
     }
 
@@ -285,12 +295,14 @@ impl ReplicaRequest {
             | Self::Scan(_)
             | Self::ChangedKeys(_)
             | Self::Lookup(_)
+            | Self::Batch { .. }
             | Self::Propose(_)
             | Self::Vote { .. } => None,
         }
     }
 
-    /// Returns the partition, if the keyspace has this replication class. A scan names its partition itself.
+    /// Returns the partition, if the keyspace has this replication class. A scan names its partition itself. For a lookup
+    /// it is the first one, and for a batch it means nothing.
     #[must_use]
     pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {
@@ -306,7 +318,8 @@ impl ReplicaRequest {
             Self::Watch(request) => request.partition(class),
             Self::Scan(scan) => scan.partition,
             Self::ChangedKeys(request) => request.partition,
-            Self::Lookup(lookup) => lookup.partition,
+            Self::Lookup(lookup) => lookup.each_partition().next().unwrap_or(Partition { class, index: 0 }),
+            Self::Batch { .. } => Partition { class, index: 0 },
         }
     }
 }
@@ -421,6 +434,10 @@ pub enum PeerResponse {
         /// Whether the range ends with these rows.
         finished: bool,
     },
+    /// Like `Rows`, with one summary for each range of them.
+    Ranges(Vec<RangeSummary>),
+    /// The response for each list of a batch, in its order.
+    Batch(Vec<PeerResponse>),
     /// The delta was accepted and will be synced; `Applied` follows. It is not durable yet.
     Validated,
     /// The operation was minted and stored durably.
@@ -498,13 +515,15 @@ pub enum PeerResponse {
 impl PeerResponse {
     /// Returns whether the response tells the content of stored objects.
     #[must_use]
-    pub const fn shows_objects(&self) -> bool {
+    pub fn shows_objects(&self) -> bool {
+ if let Self::Batch(responses) = self { return responses.iter().any(Self::shows_objects); }
         matches!(
             self,
             Self::State { .. }
                 | Self::Same
                 | Self::Rows { .. }
                 | Self::Summaries { .. }
+ | Self::Ranges(_)
                 | Self::Watch(WatchResponse::Shown(_))
         )
     }
@@ -526,6 +545,10 @@ impl PeerResponse {
             rows.iter().map(|(collection, key, object)| collection.len() + key.len() + object.len()).sum()
         } else if let Self::Summaries { rows, .. } = self {
             rows.iter().map(|(collection, key, summary)| collection.len() + key.len() + size_of_val(summary)).sum()
+        } else if let Self::Ranges(ranges) = self {
+            ranges.iter().map(RangeSummary::bytes_count).sum()
+        } else if let Self::Batch(responses) = self {
+            responses.iter().map(Self::shown_bytes).sum()
         } else {
             0
         }

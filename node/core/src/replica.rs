@@ -397,10 +397,10 @@ impl<T: Clone> Replica<T> {
                         if let Some(tenant) = tenant {
                             self.scheduler.scan_ended(tenant);
                         }
-                        ReplicaEffect::Respond {
-                            to: from,
-                            response: pages::response(&request, page, self.store.digest_key()),
-                        }
+                        let mut weight = 0;
+                        let response = pages::response(&request, page, self.store.digest_key(), &mut weight);
+                        if weight > 0 { self.charge(tenant, weight); }
+                        ReplicaEffect::Respond { to: from, response }
                     }
                     None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
                 });

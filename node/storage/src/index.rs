@@ -7,6 +7,7 @@
 //! only when the deltas that have shaped it are synced.
 
 pub(crate) mod entry;
+pub(crate) mod first;
 pub(crate) mod postings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{IndexId, KeyspaceId, Lsn};
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexProgress, IndexSpec, PeerLookup};
+use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexProgress, IndexSpec, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
 use self::entry::{EntryRange, Section};
+use self::first::FirstEntries;
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
 use crate::key::RowKey;
@@ -37,19 +39,39 @@ pub struct LookupId(pub u64);
 #[derive(Clone, Debug)]
 pub struct LookupRequest {
     pub(crate) id: LookupId,
+    pub(crate) partitions: Vec<Partition>,
+    /// The section that is being searched.
     pub(crate) section: Section,
     pub(crate) across: bool,
-    /// The requested range and that of the wild rows, each with its first postings.
-    pub(crate) ranges: [(EntryRange, Vec<Arc<[u8]>>); 2],
-    /// The last delta that has changed the partition's postings.
+    /// The requested ranges in that section, and that of the wild rows. Each come with the entries found so far.
+    pub(crate) searches: [(Vec<EntryRange>, FirstEntries); 2],
+    /// The last delta that has changed the postings of the partitions.
     pub(crate) lsn: Lsn,
+}
+
+impl LookupRequest {
+    /// Prepares the search of a partition.
+    pub(crate) fn move_to(&mut self, partition: Partition) {
+        self.section.partition = partition;
+        for range in self.searches.iter_mut().flat_map(|(ranges, _)| ranges) {
+            range.move_to(partition);
+        }
+    }
+
+    fn page(&self) -> IndexPage {
+        let [(_, requested), (_, wild)] = &self.searches;
+        let names = wild.iter().filter_map(|(_, whole)| entry::decode(whole, self.across));
+        let wild = wild.has_all().then(|| names.map(|entry| (entry.collection, entry.key)).collect());
+        IndexPage { entries: requested.decode(self.across), finished: requested.has_all(), wild }
+    }
 }
 
 /// The result of a `LookupRequest`.
 #[derive(Clone, Debug)]
 pub struct LookedUp {
     pub(crate) request: LookupRequest,
-    pub(crate) page: Result<IndexPage, LookupError>,
+    /// An error concerns the last section that was searched.
+    pub(crate) result: Result<(), LookupError>,
 }
 
 /// Why a rows file cannot name all keys.
@@ -140,7 +162,8 @@ impl Store {
     /// # Errors
     /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`: the engine has failed.
     pub fn look_up(&mut self, lookup: &PeerLookup, out: &mut Vec<StoreEffect>) -> Result<LookupId, Refusal> {
-        let PeerLookup { partition, keyspace, index, .. } = *lookup;
+        let PeerLookup { keyspace, index, .. } = *lookup;
+        let partition = lookup.each_partition().next().ok_or(Refusal::Malformed)?;
         if !self.progress.serving {
             return Err(Refusal::Storage);
         }
@@ -149,25 +172,38 @@ impl Store {
             return Err(Refusal::NotIndexed);
         }
 
-        // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
-        let (section, postings) = (Section { partition, keyspace, index }, &self.memtables.postings);
-        let ranges = section.ranges(lookup, spec.across).map(|range| {
-            let first = postings.first(&range);
-            (range, first)
-        });
+        let (section, across) = (Section { partition, keyspace, index }, spec.across);
+        let own = (!across).then_some(&lookup.collection[..]);
+        let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
+        let searches = [
+            (ranges, FirstEntries::new(lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize, lookup.reverse)),
+            (vec![section.wild_range(own)], FirstEntries::new(WILD_COUNT_MAX, false)),
+        ];
         self.lookups.count += 1;
-        let id = LookupId(self.lookups.count);
-        let request = LookupRequest { id, section, across: spec.across, ranges, lsn: postings.last(partition) };
+        let (id, partitions) = (LookupId(self.lookups.count), lookup.each_partition().collect());
+        let mut request = LookupRequest { id, partitions, section, across, searches, lsn: Lsn::default() };
+
+        // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
+        let postings = &self.memtables.postings;
+        for partition in lookup.each_partition() {
+            request.move_to(partition);
+            request.lsn = request.lsn.max(postings.last(partition));
+            for (ranges, page) in &mut request.searches {
+                for range in ranges.iter() {
+                    postings.search(range, page);
+                }
+            }
+        }
         out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
         Ok(id)
     }
 
     pub(crate) fn looked_up(&mut self, done: LookedUp, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let LookedUp { request, page } = done;
-        if page.as_ref().is_ok_and(|page| self.is_mostly_stale(&request, page)) {
+        let LookedUp { request, result } = done;
+        if result.is_ok() && self.is_mostly_stale(&request) {
             self.sweeper.want_flush();
         }
-        let page = page.map_err(|error| match error {
+        let page = result.map(|()| request.page()).map_err(|error| match error {
             LookupError::Unbuilt | LookupError::Quarantined => Refusal::NotIndexed,
             LookupError::Stray(key) => {
                 self.rebuild_index(request.section.partition, key, out);
@@ -179,14 +215,14 @@ impl Store {
     }
 
     /// Returns whether a flush would probably remove most entries of a page, as at the head of a queue.
-    fn is_mostly_stale(&self, request: &LookupRequest, page: &IndexPage) -> bool {
-        let LookupRequest { section, across, .. } = *request;
-        let is_stale = |IndexEntry { term, collection, key }: &&IndexEntry| {
-            let place = Place { keyspace: section.keyspace, collection: collection.clone(), key: key.clone() };
-            self.memtables.is_active(&RowKey::new(section.partition, &place))
-                && !self.memtables.postings.has(&section.entry(across, term, collection, key))
+    fn is_mostly_stale(&self, request: &LookupRequest) -> bool {
+        let row_of = |whole: &[u8]| {
+            let (section, IndexEntry { collection, key, .. }) = (Section::of(whole)?, entry::decode(whole, request.across)?);
+            Some(RowKey::new(section.partition, &Place { keyspace: section.keyspace, collection, key }))
         };
-        page.entries.iter().take(2 * STALE_COUNT).filter(is_stale).count() >= STALE_COUNT
+        let first = request.searches[0].1.iter().take(2 * STALE_COUNT).map(|(_, whole)| &whole[..]);
+        let stored = first.filter(|whole| !self.memtables.postings.has(whole));
+        stored.filter_map(row_of).filter(|row| self.memtables.is_active(row)).count() >= STALE_COUNT
     }
 
     /// Starts again with a replayed memtable, which has no postings.

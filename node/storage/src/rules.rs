@@ -197,6 +197,10 @@ pub enum Rule {
     CursorHasKey,
     /// A listing of keys reads each row on which replicas differ.
     DifferingSummariesAreRead,
+    /// One lookup covers only partitions that have the same replicas, and a node refuses it unless it holds them all.
+    EachPartitionHasQuorum,
+    /// The matches that one replica finds in a range count only if the others have the same digest of it.
+    RangesAreCompared,
 }
 
 impl Rule {
@@ -215,7 +219,7 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 10] = [
+    pub const QUERIES: [Self; 12] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
@@ -224,6 +228,8 @@ impl Rule {
         Self::OwnPositionOnly,
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
+        Self::EachPartitionHasQuorum,
+        Self::RangesAreCompared,
         Self::DifferingSummariesAreRead,
         Self::IndexesAreBuilt,
     ];

@@ -67,7 +67,7 @@ impl Scan {
     /// Returns whether a key meets `prefix`, `from` and `to`.
     #[must_use]
     pub fn selects(&self, key: &[u8]) -> bool {
-        key.starts_with(&self.prefix)
+        (self.prefix.is_empty() || key.starts_with(&self.prefix))
             && self.from.as_deref().is_none_or(|from| from <= key)
             && self.to.as_deref().is_none_or(|to| key < to)
     }
@@ -122,7 +122,7 @@ pub struct Page {
     /// Number of rows that were examined for this page, including deleted ones and those that did not match.
     #[serde(default)]
     pub examined: u32,
-    /// The name of the index that has named the rows.
+    /// The name of the index that has named the rows. Commas separate those that have served an `or` together.
     #[serde(default)]
     pub index: Option<String>,
     /// The value of each aggregate of the query over the rows that `count` counts, as JSON. `Totals` combines pages.

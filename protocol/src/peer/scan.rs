@@ -1,14 +1,68 @@
-//! The request for the rows of one replica, and the summaries that can stand for their objects.
+//! The requests for the lists of one replica: its rows, or the entries of an index.
 //!
-//! Source: docs/design/queries.md#listing-keys.
+//! Source: docs/design/queries.md.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::conditional::Standing;
+use super::{Detail, ReplicaRequest, Summarize};
 use crate::id::{KeyspaceId, Partition};
-use crate::object::{Conflict, Digest, Object};
-use crate::time::WallTime;
+use crate::index::PeerLookup;
+
+/// One part of a `ReplicaRequest::Batch`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListRequest {
+    /// As `ReplicaRequest::Scan`.
+    Scan(Box<PeerScan>),
+    /// As `ReplicaRequest::Lookup`, but its partitions can lie in several stores.
+    Lookup(Box<PeerLookup>),
+}
+
+impl ListRequest {
+    /// Returns the bytes of the query, or of the bounds, that the request carries.
+    #[must_use]
+    pub fn query_bytes(&self) -> usize {
+        match self {
+            Self::Scan(scan) => scan.query_bytes(),
+            Self::Lookup(lookup) => lookup.query_bytes(),
+        }
+    }
+
+    /// Returns about the most bytes of the request and its response.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        let response_bytes = match self {
+            Self::Scan(scan) => scan.bytes_max as usize,
+            Self::Lookup(lookup) => lookup.entries_bytes_max(),
+        };
+        self.query_bytes() + response_bytes
+    }
+}
+
+impl From<ListRequest> for ReplicaRequest {
+    fn from(request: ListRequest) -> Self {
+        match request {
+            ListRequest::Scan(scan) => Self::Scan(scan),
+            ListRequest::Lookup(lookup) => Self::Lookup(lookup),
+        }
+    }
+}
+
+impl ReplicaRequest {
+    /// Returns the bytes of the queries, or of the bounds, that the request carries.
+    #[must_use]
+    pub fn query_bytes(&self) -> usize {
+        if let Self::Scan(scan) = self {
+            scan.query_bytes()
+        } else if let Self::Lookup(lookup) = self {
+            lookup.query_bytes()
+        } else if let Self::Batch { lists, .. } = self {
+            lists.iter().map(ListRequest::query_bytes).sum()
+        } else {
+            0
+        }
+    }
+}
 
 /// A request for rows of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,41 +91,13 @@ pub struct PeerScan {
     /// Only keys less than this one. Needs a `collection`.
     #[serde(default)]
     pub to: Option<Bytes>,
-    /// When to respond with `Summaries`; `None` for never.
+    /// What to send in place of `Rows`, if anything.
     #[serde(default)]
     pub summarize: Option<Summarize>,
 }
 
-/// Asks for the summaries of rows instead of their objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summarize {
-    /// Rows that have at most this many bytes together are sent whole.
-    pub above_bytes: u32,
-    /// The keyspace's setting.
-    pub conflict: Conflict,
-    /// See `KeyspaceKind::has_votes`.
-    pub has_votes: bool,
-    /// The sender's time. It decides what has expired, so that a replica with a fast clock hides nothing.
-    pub wall: WallTime,
-}
-
-impl Summarize {
-    /// Returns whether a read can show content if a quorum has these canonical bytes. In a consistent keyspace, a deletion
-    /// counts only if it is a vote.
-    #[must_use]
-    pub fn may_be_live(&self, object: &Bytes) -> bool {
-        let is_vote = || Object::context_in(object).is_ok_and(|context| Standing::of(&context).is_vote());
-        Object::is_absent_in(object, self.conflict, self.wall) == Ok(false) || (self.has_votes && !is_vote())
+impl PeerScan {
+    fn query_bytes(&self) -> usize {
+        if let Some(Summarize { detail: Detail::Matches { query, .. }, .. }) = &self.summarize { query.len() } else { 0 }
     }
-}
-
-/// What a listing of keys needs of an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowSummary {
-    /// Equal for equal objects.
-    pub digest: Digest,
-    /// The length of the canonical bytes.
-    pub bytes: u32,
-    /// See `Summarize::may_be_live`.
-    pub may_be_live: bool,
 }

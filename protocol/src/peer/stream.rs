@@ -39,7 +39,7 @@ impl PeerCall {
                 LinkStream::Short
             }
             PeerRequest::Replica(ReplicaRequest::Watch(_)) => LinkStream::Watches,
-            PeerRequest::Replica(request) => LinkStream::of_size(request.written_bytes().unwrap_or(0)),
+            PeerRequest::Replica(request) => LinkStream::of_size(request.written_bytes().unwrap_or_else(|| request.query_bytes())),
             PeerRequest::Repair(_) => LinkStream::Bulk,
         }
     }

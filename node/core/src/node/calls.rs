@@ -33,6 +33,8 @@ pub(super) enum Owner {
     Drain,
     /// The module `proposer`. It numbers its requests itself.
     Proposer,
+    /// The parts of a batch that another worker serves. Each worker numbers its own.
+    Batches,
     /// Storage quotas. A request has the number of its round.
     Quotas,
     /// The probes of an outdated node, which are repeated.
@@ -108,8 +110,8 @@ impl Node {
             Owner::Quotas => self.on_usage_response(now.instant, from, number, &received.response),
             Owner::Gc => self.on_probe_response(now, &received, out),
             Owner::Handoff => self.on_handoff_response(now, received, out),
-            // The workers take the responses for their coordinators and proposers.
-            Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
+            // The workers take the responses for their coordinators, proposers and batches.
+            Owner::Drain | Owner::Coordinator | Owner::Proposer | Owner::Batches => {}
         }
     }
 
@@ -126,6 +128,8 @@ impl Node {
                 Owner::Proposer => {
                     self.in_each_worker(now, out, |worker, cx| worker.run_proposer(cx, ProposerInput::PeerDown(node)));
                 }
+                // These requests never leave the node.
+                Owner::Batches => {}
                 Owner::Metadata => self.metadata_lost(now, node, out),
                 Owner::DirectoryCheck => self.notify_directory(now, directory_check::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),
@@ -139,7 +143,7 @@ impl Node {
 }
 
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
-const OWNERS: [Owner; 13] = [
+const OWNERS: [Owner; 14] = [
     Owner::Metadata,
     Owner::DirectoryCheck,
     Owner::DuplicateClaims,
@@ -149,6 +153,7 @@ const OWNERS: [Owner; 13] = [
     Owner::Repair,
     Owner::Coordinator,
     Owner::Proposer,
+    Owner::Batches,
     Owner::Drain,
     Owner::Gc,
     Owner::Quotas,

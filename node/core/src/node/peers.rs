@@ -231,7 +231,14 @@ impl Node {
             return Err(Refusal::Malformed);
         }
         let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
-        if !rings.is_owner(self.config.node, *partition) {
+        let further = if let ReplicaRequest::Lookup(lookup) = request { lookup.partitions.get(1..) } else { None };
+        let further = further.unwrap_or_default().iter().map(|&index| Partition { index, ..*partition });
+        if further.clone().any(|other| self.cells.id_of(other) != self.cells.id_of(*partition)) {
+            return Err(Refusal::Malformed);
+        }
+        let mut partitions = std::iter::once(*partition).chain(further);
+        let is_lax = || matches!(request, ReplicaRequest::Lookup(_)) && Rule::EachPartitionHasQuorum.is_broken();
+        if !partitions.clone().all(|each| rings.is_owner(self.config.node, each)) && !is_lax() {
             return Err(Refusal::NotReplica);
         }
         if self.tombstone_gc.is_outdated() {
@@ -241,7 +248,8 @@ impl Node {
         if !(self.directory_check.is_proven() || (is_relaxed() && self.serves_relaxed())) {
             return Err(Refusal::NotSynced);
         }
-        self.rebalancing.check_may_serve(&self.rebalancing_view(), *partition, request, from.is_repair())
+        let view = self.rebalancing_view();
+        partitions.try_for_each(|each| self.rebalancing.check_may_serve(&view, each, request, from.is_repair()))
     }
 
     /// Returns the replication class of a keyspace.

@@ -24,6 +24,8 @@ pub(crate) enum Requester {
         request_id: RequestId,
         tenant: Option<Tenant>,
     },
+    /// A part of a `ReplicaRequest::Batch`.
+    Batch { request_id: RequestId, tenant: Option<Tenant> },
     Handoff(DeliveryId),
     Repair(RequestId),
     /// A client's request to show the data of all nodes; see `crate::report`.
@@ -37,7 +39,7 @@ impl Requester {
     /// Returns whether the request names no view, and its response counts towards no quorum.
     pub(super) const fn is_repair(self) -> bool {
         match self {
-            Self::Coordinator { .. } | Self::Proposer { .. } => false,
+            Self::Coordinator { .. } | Self::Proposer { .. } | Self::Batch { .. } => false,
             Self::Peer { is_repair, .. } => is_repair,
             Self::Handoff(_) | Self::Repair(_) | Self::Gathering { .. } => true,
         }
@@ -52,7 +54,7 @@ impl Requester {
     pub(super) const fn tenant(self) -> Option<Tenant> {
         match self {
             Self::Coordinator { tenant, .. }
-            | Self::Proposer { tenant, .. }
+            | Self::Proposer { tenant, .. } | Self::Batch { tenant, .. }
             | Self::Peer { tenant, .. }
             | Self::Gathering { tenant, .. } => tenant,
             Self::Handoff(_) | Self::Repair(_) => None,

@@ -53,6 +53,7 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Scan(_) => "scan",
         ReplicaRequest::ChangedKeys(_) => "changed keys",
         ReplicaRequest::Lookup(_) => "lookup",
+        ReplicaRequest::Batch { .. } => "lists",
         ReplicaRequest::Validate { .. } => "validate",
         ReplicaRequest::Mint { .. } => "mint",
         ReplicaRequest::Bind { .. } => "bind",

@@ -234,7 +234,7 @@ impl Node {
     pub(super) fn respond_to(&mut self, cx: &mut StepContext<'_>, to: Requester, response: PeerResponse) {
         match to {
             Requester::Peer { link, request, .. } => cx.out.push(Effect::RespondToPeer { link, request, response }),
-            Requester::Coordinator { request_id, .. } | Requester::Proposer { request_id, .. } => {
+            Requester::Coordinator { request_id, .. } | Requester::Proposer { request_id, .. } | Requester::Batch { request_id, .. } => {
                 cx.work
                     .push_front(Work::Worker(self.worker_of_request(request_id), WorkerWork::Respond { to, response }));
             }

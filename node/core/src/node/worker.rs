@@ -7,6 +7,7 @@
 //! Source: docs/decisions/0052.
 //! Invariant: a worker that has passed work handles no further input until the node has done that work.
 
+mod batches;
 mod clients;
 mod peers;
 mod proposer;
@@ -20,6 +21,7 @@ use shoal_protocol::id::RequestId;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::{Instant, Now};
 
+use self::batches::Batches;
 use self::clients::Accounts;
 pub(super) use self::routing::WorkerWork;
 use self::scheduling::Scheduling;
@@ -85,6 +87,7 @@ pub(super) struct WorkerState {
     pub(super) proposer: Proposer<Requester>,
     pub(super) cpu: Scheduling,
     accounts: Accounts,
+    batches: Batches,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
     /// The requests of clients, and the requests to replicas that were made for clients.
@@ -205,6 +208,7 @@ impl WorkerState {
             proposer: Proposer::new(id.first_request_id(random), StoredResultLimits::default(), seed),
             cpu: Scheduling::new(budget.meter()),
             accounts: Accounts::default(),
+            batches: Batches::new(id.first_request_id(random)),
             others: WorkerLoad::default(),
             requests_count: 0,
             acked: Acked::default(),
@@ -221,6 +225,7 @@ impl WorkerState {
             self.coordinator.next_deadline(),
             self.proposer.next_deadline(),
             self.handoffs_deadline(),
+            self.batches.next_deadline(),
             cells.iter().filter_map(Replica::next_deadline).min(),
             next_sweep(cells),
         ];
@@ -288,6 +293,7 @@ impl WorkerRun<'_> {
         if self.state.proposer.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_proposer(cx, ProposerInput::Tick);
         }
+        self.expire_batches(cx);
         for cell in self.node.cells.ids_of(self.id) {
             self.run_cell(cx, cell, |replica, effects| replica.tick(now, effects));
         }

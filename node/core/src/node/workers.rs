@@ -224,9 +224,10 @@ impl Node {
         WorkerId::of_request(request_id, self.config.workers_count)
     }
 
-    /// Returns the worker with the cell for a request; `None` if its keyspace is unknown.
+    /// Returns the worker with the cell for a request; `None` if its keyspace is unknown, and for a batch.
     pub(super) fn worker_serving(&self, request: &ReplicaRequest) -> Option<WorkerId> {
-        self.partition_of(request).ok().map(|partition| self.worker_of(partition))
+        let has_cell = !matches!(request, ReplicaRequest::Batch { .. });
+        self.partition_of(request).ok().filter(|_| has_cell).map(|partition| self.worker_of(partition))
     }
 
     /// Returns the worker with the cell of a client's request; `None` if the request stays with its connection.
@@ -265,7 +266,7 @@ impl Node {
     /// Returns the worker that has sent a request; `None` if another module has.
     #[must_use]
     pub fn worker_calling(&self, request: RequestId) -> Option<WorkerId> {
-        let is_workers = matches!(CallId::read(request)?.owner, Owner::Coordinator | Owner::Proposer);
+        let is_workers = matches!(CallId::read(request)?.owner, Owner::Coordinator | Owner::Proposer | Owner::Batches);
         is_workers.then(|| self.worker_of_request(request))
     }
 

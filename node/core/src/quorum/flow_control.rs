@@ -14,7 +14,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::backup::FEED_KEYS_BYTES;
 use shoal_protocol::error::Resource;
 use shoal_protocol::id::{NodeId, RequestId, Tenant};
-use shoal_protocol::peer::{ApplyCause, LinkStream, ReplicaRequest};
+use shoal_protocol::peer::{ApplyCause, LinkStream, ListRequest, ReplicaRequest};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchRequest;
@@ -266,10 +266,11 @@ fn weight(request: &ReplicaRequest) -> usize {
         (FRAME_BYTES + names_bytes + bytes).min(SMALL_BYTES as usize).max(bytes)
     };
     match request {
-        ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
+        ReplicaRequest::Scan(scan) => scan.bytes_max as usize + request.query_bytes(),
+        ReplicaRequest::Batch { lists, .. } => lists.iter().map(ListRequest::bytes_max).sum(),
         ReplicaRequest::ChangedKeys(_) => FEED_KEYS_BYTES,
         // Wild rows are rare. The replica's link queue charges and limits them.
-        ReplicaRequest::Lookup(lookup) => lookup.entries_bytes_max(),
+        ReplicaRequest::Lookup(lookup) => lookup.entries_bytes_max() + lookup.query_bytes(),
         ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
             bytes_max.map_or(SHARE_BYTES, |bytes| bytes as usize)
         }
@@ -304,7 +305,7 @@ pub(crate) const SMALL_BYTES: u32 = MEDIUM_BYTES / 2;
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::causality::{Context, Dot};
-    use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
+    use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
     use shoal_protocol::index::{IndexId, PeerLookup};
     use shoal_protocol::object::Operation;
     use shoal_protocol::time::{Day, Hlc};
@@ -447,12 +448,12 @@ mod tests {
     #[test]
     fn small_queries_ask_all_partitions_at_once() {
         let lookup = PeerLookup {
-            partition: Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 },
+            class: ReplicationClass { n: 3, r: 2, w: 2 },
+partitions: vec![1],
             keyspace: KeyspaceId(1),
             index: IndexId(1),
             collection: Bytes::new(),
-            from: Default::default(),
-            to: None,
+            ranges: Vec::new(),
             reverse: false,
             entries_max: 2,
         };

@@ -1,9 +1,9 @@
 //! One page of a scan or a query. A scan is a query without conditions.
 //!
 //! Shape: `selection` checks the request, and `plan` lists the ways to answer it. Under each plan, a `walk` merges the
-//! sorted `feeds` of R replicas of each partition, which bring rows or the entries of an index. `copies` decides on a row
-//! from what the replicas have shown. If that does not suffice, the key gets an ordinary read (`reads`). Matching rows
-//! are sorted into `results`.
+//! sorted `lists` of rows or of index entries, each from the `feeds` of R replicas. Where the digests of `ranges` are equal,
+//! one replica has found the matches. Elsewhere `copies` decides on a row from what the replicas have shown. If that does
+//! not suffice, the key gets an ordinary read (`reads`). Matching rows are sorted into `results`.
 //! The *frontier* is the position up to which the walk has come and all reads have ended. If the walk has the order of
 //! the query, the page can end there at any time. Otherwise it must reach its end within the limits of one page.
 //! Source: docs/design/queries.md.
@@ -13,7 +13,9 @@
 mod copies;
 mod feeds;
 mod keys;
+mod lists;
 mod plan;
+mod ranges;
 mod reads;
 mod results;
 pub(crate) mod selection;
@@ -28,7 +30,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::WILD_COUNT_MAX;
-use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::peer::{PeerResponse, RowRun};
 use shoal_protocol::query::Query;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
@@ -256,7 +258,8 @@ impl ScanPages {
 
             let wanted = self.wanted_count();
             match self.walk.next(cx, &self.selection, wanted) {
-                Next::Row(copies) => self.take(cx, *copies),
+                Next::Row(copies) => self.take(cx, copies),
+ Next::Run { position, before, run } => self.take_run(cx, position, before, run),
                 Next::End if self.reads.len() == 0 => return Halt::End,
                 Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => return Halt::NextPlan,
                 Next::TooLong if self.reads.len() == 0 => return Halt::Full,
@@ -318,19 +321,33 @@ impl ScanPages {
     /// Decides on the next row of the walk, or queues its read.
     fn take(&mut self, cx: &mut OpContext<'_>, copies: RowCopies) {
         // An index can name a key many times. One read puts it at its own position.
-        if self.walk.plan.index.is_some() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken()
+        if self.walk.plan.has_index() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken()
         {
             return;
         }
         let stored_bytes = copies.stored_bytes();
-        match self.examiner(cx).copies(&copies) {
-            Verdict::Read(shown) => {
-                let RowCopies { position, before, .. } = copies;
-                self.reads.push(Candidate { position, before, stored_bytes, is_wild: false, shown });
-            }
-            verdict @ (Verdict::Match(..) | Verdict::TooLarge(_) | Verdict::Deleted | Verdict::Filtered) => {
-                self.record(cx, verdict, stored_bytes)
-            }
+        let verdict = self.examiner(cx).copies(&copies);
+        let RowCopies { position, before, .. } = copies;
+        self.record_or_read(cx, verdict, Candidate { position, before, stored_bytes, is_wild: false, shown: None });
+    }
+
+    /// Counts the rows that a replica has passed over, and takes the one that it has found at `position`.
+    fn take_run(&mut self, cx: &mut OpContext<'_>, position: Position, before: Option<Position>, run: RowRun) {
+        self.work.rows_count += run.deleted_count as usize + run.filtered_count as usize;
+        cx.noted.deleted_rows += u64::from(run.deleted_count);
+        cx.noted.filtered_rows += u64::from(run.filtered_count);
+        self.walk.exempt(run.deleted_count as usize, run.deleted_bytes as usize);
+        if let Some(found) = run.found {
+            let verdict = self.examiner(cx).found(&position, found);
+            self.record_or_read(cx, verdict, Candidate { position, before, stored_bytes: 0, is_wild: false, shown: None });
+        }
+    }
+
+    fn record_or_read(&mut self, cx: &mut OpContext<'_>, verdict: Verdict, candidate: Candidate) {
+        if let Verdict::Read(shown) = verdict {
+            self.reads.push(Candidate { shown, ..candidate });
+        } else {
+            self.record(cx, verdict, candidate.stored_bytes);
         }
     }
 
@@ -344,7 +361,7 @@ impl ScanPages {
             Verdict::TooLarge(position) => self.results.leave_out(position, self.walk.plan.is_ordered),
             Verdict::Deleted => {
                 cx.noted.deleted_rows += 1;
-                self.walk.exempt(stored_bytes);
+                self.walk.exempt(1, stored_bytes);
             }
             Verdict::Filtered => cx.noted.filtered_rows += 1,
             Verdict::Read(_) => {}
@@ -371,14 +388,17 @@ impl ScanPages {
     /// Responds with the rows up to `frontier`, or with all of them.
     fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
         self.state = State::Responded;
-        let page = std::mem::take(&mut self.results).into_page(cx.cluster, &self.selection, frontier);
+        let page = match std::mem::take(&mut self.results).into_page(cx.cluster, &self.selection, frontier) {
+ Ok(page) => page,
+ Err(error) => return Step::Respond(Err(error)),
+};
         let complete = page.left_out.is_none();
         Step::Respond(Ok(ClientResponse::Page(Page {
             complete,
             left_out: page.left_out.filter(|_| self.walk.plan.is_ordered),
             horizon: if complete { cx.cluster.calendar.horizon } else { Day::NONE },
             examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count).unwrap_or(u32::MAX),
-            index: self.walk.plan.index.as_ref().map(|access| access.index.name.clone()),
+            index: self.walk.plan.index_names(),
             ..page
         })))
     }

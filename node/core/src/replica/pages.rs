@@ -6,8 +6,8 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::Tenant;
-use shoal_protocol::object::{Digest, DigestKey};
-use shoal_protocol::peer::{PeerResponse, PeerScan, Refusal, RowSummary};
+use shoal_protocol::object::DigestKey;
+use shoal_protocol::peer::{PeerResponse, PeerScan, Refusal};
 use shoal_storage::{ScanPage, ScanRow};
 
 use super::losses;
@@ -20,28 +20,15 @@ pub(super) struct RunningScan<T> {
     pub(super) request: PeerScan,
 }
 
-/// Returns the page in the form that `request` asks for.
-pub(super) fn response(request: &PeerScan, page: ScanPage, digest_key: Option<&DigestKey>) -> PeerResponse {
+/// Returns the page in the form that `request` asks for, and adds the work of its query to `weight`.
+pub(super) fn response(request: &PeerScan, page: ScanPage, key: Option<&DigestKey>, weight: &mut usize) -> PeerResponse {
     if request.keys_only {
         return losses::keys(&page);
     }
-    let response = rows(page);
-    let summarize = request.summarize.filter(|summarize| response.shown_bytes() > summarize.above_bytes as usize);
-    let (PeerResponse::Rows { rows, finished }, Some(summarize), Some(digest_key)) = (&response, summarize, digest_key)
-    else {
-        return response;
-    };
-
-    let summary = |(collection, key, object): &(Bytes, Bytes, Bytes)| {
-        let place = Place { keyspace: request.keyspace, collection: collection.clone(), key: key.clone() };
-        let summary = RowSummary {
-            digest: Digest::of_encoded(digest_key, &place, object),
-            bytes: u32::try_from(object.len()).unwrap_or(u32::MAX),
-            may_be_live: summarize.may_be_live(object),
-        };
-        (place.collection, place.key, summary)
-    };
-    PeerResponse::Summaries { rows: rows.iter().map(summary).collect(), finished: *finished }
+    match (rows(page), key) {
+        (PeerResponse::Rows { rows, finished }, Some(key)) => request.response(rows, finished, key, weight),
+        (response, _) => response,
+    }
 }
 
 /// Returns the rows with their objects. A page ends before a row that is too large for it, and such a row is only named.

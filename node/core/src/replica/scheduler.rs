@@ -110,6 +110,7 @@ impl Need {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::StoreHint { .. }
             | ReplicaRequest::Held { .. }
+            | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Propose(_)
             | ReplicaRequest::Watch(
                 WatchRequest::Changes { .. } | WatchRequest::PartitionChanges { .. } | WatchRequest::Cancel { .. },
@@ -339,7 +340,7 @@ impl<T> TenantQueue<T> {
 }
 
 pub(super) fn memory_of(request: &ReplicaRequest) -> usize {
-    REQUEST_BYTES + request.written_bytes().unwrap_or(0)
+    REQUEST_BYTES + request.written_bytes().unwrap_or_else(|| request.query_bytes())
 }
 
 /// Most memory of one queue. Requests stay here when their client leaves, and then count nowhere else. This allows

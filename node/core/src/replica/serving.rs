@@ -280,8 +280,8 @@ impl<T: Clone> Replica<T> {
                 Ok(())
             }
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
-            // The node gives these to its proposer.
-            ReplicaRequest::Propose(_) => Err(Refusal::Malformed.into()),
+            // The node gives these to its proposer, or takes them apart.
+            ReplicaRequest::Propose(_) | ReplicaRequest::Batch { .. } => Err(Refusal::Malformed.into()),
             ReplicaRequest::Lookup(lookup) => self.look_up(cx, lookup),
             ReplicaRequest::ChangedKeys(request) => {
                 self.list_changes(cx, *request);

@@ -14,7 +14,6 @@ use super::set_aside;
 use super::wal::Wal;
 use super::{Disk, guarded};
 use crate::effect::{Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord};
-use crate::index::LookedUp;
 use crate::lease::StoreLeases;
 use crate::maintenance::dropping::DropRows;
 use crate::rowset::{CommittedChunk, IngestRow};
@@ -345,10 +344,7 @@ impl IoThread for ReadThread {
                         continue;
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
-                    ReadEffect::Lookup(request) => StoreDone::LookedUp(Box::new(LookedUp {
-                        page: rows.read(request.section.partition, |file| file.look_up(&request))?,
-                        request: *request,
-                    })),
+                    ReadEffect::Lookup(request) => StoreDone::LookedUp(Box::new(rows.look_up(*request)?)),
                     ReadEffect::Feed(request) => StoreDone::FeedRead {
                         id: request.id,
                         read: rows.read(request.partition, |file| file.feed(&request))?,

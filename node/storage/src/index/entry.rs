@@ -4,9 +4,11 @@
 //! collection. Both are escaped like the collection of a row key. Source: docs/formats/rows.md#indexes.
 //! Invariant: the entries of a row depend on its object alone, and on no clock.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use shoal_protocol::id::{IndexId, KeyspaceId, Partition};
-use shoal_protocol::index::{IndexEntry, LOOKUP_BYTES_MAX, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::index::{IndexEntry, LookupRange};
 use shoal_protocol::object::Object;
 use shoal_protocol::query::{IndexTerms, TermKey};
 
@@ -27,17 +29,15 @@ pub(crate) struct EntryRange {
     pub(crate) from: Vec<u8>,
     /// Exclusive, and not below `from`.
     pub(crate) to: Vec<u8>,
-    pub(crate) reverse: bool,
-    count_max: usize,
+    /// The leading bytes that its entries have in common, and by which a page is not sorted.
+    pub(crate) shared_bytes: usize,
 }
 
 impl EntryRange {
-    /// Returns a function that takes the entries in order, and says of each whether it still belongs to the page.
-    pub(crate) fn limit(&self) -> impl FnMut(&[u8]) -> bool {
-        let (mut count, mut bytes) = (0, 0);
-        move |entry| {
-            (count, bytes) = (count + 1, bytes + entry.len());
-            count <= self.count_max && bytes <= LOOKUP_BYTES_MAX
+    /// Makes this the same range in another partition.
+    pub(crate) fn move_to(&mut self, partition: Partition) {
+        for bound in [&mut self.from, &mut self.to] {
+            bound[..PARTITION_BYTES].copy_from_slice(&encode_partition(partition));
         }
     }
 }
@@ -72,28 +72,34 @@ impl Section {
         entry
     }
 
-    /// Returns the range that a lookup requests, and that of the wild rows.
-    pub(crate) fn ranges(self, lookup: &PeerLookup, across: bool) -> [EntryRange; 2] {
-        let own: &[u8] = if across { &[] } else { &lookup.collection };
-        let before = |term: &[u8]| self.entry(across, term, own, &[]);
-        let after = |term: &[u8]| before(&[term, &[0]].concat());
-        let bound = |IndexEntry { term, collection, key }: &IndexEntry| {
-            if across || collection[..] == *own {
-                self.entry(across, term, collection, key)
-            } else if collection[..] < *own {
-                before(term)
-            } else {
-                after(term)
-            }
-        };
-
+    /// Returns the range of the wild rows of a collection. An index across collections has none of its `own`.
+    pub(crate) fn wild_range(self, own: Option<&[u8]>) -> EntryRange {
         let wild = TermKey::WILD.0;
-        let wild = EntryRange { from: before(&wild), to: after(&wild), reverse: false, count_max: WILD_COUNT_MAX };
-        let from = bound(&lookup.from).max(wild.to.clone());
+        EntryRange { from: self.before(own, &wild), to: self.after(own, &wild), shared_bytes: SECTION_BYTES }
+    }
+
+    /// Returns a range that a lookup requests.
+    pub(crate) fn range(self, own: Option<&[u8]>, range: &LookupRange) -> EntryRange {
+        let whole = |term: &[u8]| [&range.prefix[..], term].concat();
+        let bound = |IndexEntry { term, collection, key }: &IndexEntry| match own.map(|own| collection[..].cmp(own)) {
+            None | Some(Ordering::Equal) => self.entry(own.is_none(), &whole(term), collection, key),
+            Some(Ordering::Less) => self.before(own, &whole(term)),
+            Some(Ordering::Greater) => self.after(own, &whole(term)),
+        };
+        let from = bound(&range.from).max(self.wild_range(own).to);
         // No term begins with this byte.
-        let to = lookup.to.as_ref().map_or_else(|| before(&[u8::MAX]), bound).max(from.clone());
-        let count_max = lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize;
-        [EntryRange { from, to, reverse: lookup.reverse, count_max }, wild]
+        let to = range.to.as_ref().map_or_else(|| self.before(own, &whole(&[u8::MAX])), bound).max(from.clone());
+        // Two bytes end the term, and two more the empty collection behind it.
+        let shared_bytes = self.before(own, &range.prefix).len() - if own.is_some() { 2 } else { 4 };
+        EntryRange { from, to, shared_bytes }
+    }
+
+    fn before(self, own: Option<&[u8]>, term: &[u8]) -> Vec<u8> {
+        self.entry(own.is_none(), term, own.unwrap_or_default(), &[])
+    }
+
+    fn after(self, own: Option<&[u8]>, term: &[u8]) -> Vec<u8> {
+        self.before(own, &[term, &[0]].concat())
     }
 }
 

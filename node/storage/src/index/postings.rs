@@ -12,6 +12,7 @@ use std::sync::Arc;
 use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
 
 use super::entry::{EntryRange, Section, entries_of, weight};
+use super::first::FirstEntries;
 use super::{IndexSpecs, IndexStats, Indexes};
 use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey};
@@ -75,17 +76,14 @@ impl Postings {
         self.entries.contains(entry)
     }
 
-    /// Returns a page of a range, and the next entry if there is one.
-    pub(crate) fn first(&self, range: &EntryRange) -> Vec<Arc<[u8]>> {
+    /// Offers the postings of a range to a page.
+    pub(crate) fn search(&self, range: &EntryRange, page: &mut FirstEntries) {
         let mut entries = self.entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
-        let (mut first, mut fits) = (Vec::new(), range.limit());
-        while let Some(entry) = if range.reverse { entries.next_back() } else { entries.next() } {
-            first.push(Arc::clone(entry));
-            if !fits(entry) {
+        while let Some(entry) = if page.reverse { entries.next_back() } else { entries.next() } {
+            if !page.offer(range, entry) {
                 break;
             }
         }
-        first
     }
 
     fn add(&mut self, key: &RowKey, entries: Vec<Vec<u8>>, lsn: Lsn) {

@@ -60,6 +60,7 @@ impl Rebalancing {
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::ChangedKeys(_)
             | ReplicaRequest::Lookup(_)
+            | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Held { .. } => {
                 Rule::NeverAbsent.is_broken() || (is_repair && view.may_show_remains(partition)) || self.is_synced(view)
             }

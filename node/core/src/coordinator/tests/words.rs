@@ -25,6 +25,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Held { .. } => "held".into(),
         ReplicaRequest::ChangedKeys(_) => "changed keys".into(),
         ReplicaRequest::Lookup(_) => "lookup".into(),
+ ReplicaRequest::Batch { lists, .. } => format!("{} lists", lists.len()),
         ReplicaRequest::Watch(WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
@@ -48,7 +49,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
         PeerResponse::Watch(WatchResponse::Shown(row)) => format!("an object of {}", row.at.lsn.0),
         PeerResponse::Metadata { .. }
-        | PeerResponse::Summaries { .. }
+        | PeerResponse::Summaries { .. } | PeerResponse::Ranges(_) | PeerResponse::Batch(_)
         | PeerResponse::Voted(_)
         | PeerResponse::Current { .. }
         | PeerResponse::ChangedKeys { .. }

@@ -46,6 +46,9 @@ impl WorkerRun<'_> {
         deadline: Instant,
         request: ReplicaRequest,
     ) {
+        if let ReplicaRequest::Batch { lists, .. } = request {
+ return self.serve_batch(cx, from, deadline, lists);
+}
         match self.node.partition_of(&request) {
             Err(why) => self.refuse(cx, from, why),
             Ok(partition)
@@ -98,6 +101,7 @@ impl WorkerRun<'_> {
                 }
                 self.run_proposer(cx, ProposerInput::Response { request_id: RequestId(number), response });
             }
+            Some(CallId { owner: Owner::Batches, number }) => self.on_part_response(cx, RequestId(number), response),
             Some(id) => cx.pass(PassedWork::PeerResponse(id, ReceivedResponse { from, request, response })),
             None => {}
         }

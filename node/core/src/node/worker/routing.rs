@@ -98,8 +98,12 @@ impl WorkerRun<'_> {
             Requester::Proposer { request_id, .. } if self.node.worker_of_request(request_id) == self.id => {
                 self.run_proposer(cx, ProposerInput::Response { request_id, response });
             }
+            Requester::Batch { request_id, .. } if self.node.worker_of_request(request_id) == self.id => {
+                self.on_part_response(cx, request_id, response);
+            }
             Requester::Coordinator { .. }
             | Requester::Proposer { .. }
+            | Requester::Batch { .. }
             | Requester::Handoff(_)
             | Requester::Repair(_)
             | Requester::Gathering { .. } => cx.pass_now(PassedWork::Respond { to, response }),
@@ -146,7 +150,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    fn is_for_other_worker(&self, partition: Option<Partition>, request: &ReplicaRequest) -> bool {
+    pub(super) fn is_for_other_worker(&self, partition: Option<Partition>, request: &ReplicaRequest) -> bool {
         let owner = || partition.map(|known| self.node.worker_of(known)).or_else(|| self.node.worker_serving(request));
         self.node.config.workers_count > 1 && owner().is_some_and(|owner| owner != self.id)
     }

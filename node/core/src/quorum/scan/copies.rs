@@ -1,18 +1,16 @@
 //! Decides whether a row belongs to the result, from the copies that replicas have shown or from a read.
 //!
-//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal,
-//! or describe the object that another replica has sent.
+//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal.
 //! An entry of an index decides nothing.
-//! Invariants: conditions are checked on the merged object, never on one replica's. In a consistent keyspace, only a
-//! read adds a row to the result.
+//! Invariants: conditions are checked on the merged object, or on a copy that a quorum has. In a consistent keyspace,
+//! only a read adds a row to the result.
 
 use bytes::Bytes;
 use shoal_protocol::client::Got;
 use shoal_protocol::conditional::Standing;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::index::IndexEntry;
-use shoal_protocol::object::{Digest, Object};
-use shoal_protocol::peer::{ApplyCause, ReplicaRequest, RowSummary};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{ApplyCause, FoundRow, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary};
 use shoal_protocol::time::WallTime;
 use shoal_storage::rules::Rule;
 
@@ -43,8 +41,8 @@ pub(super) enum Content {
 }
 
 pub(super) enum Verdict {
-    /// The row has this position in the result. The object is empty unless the client asks for it.
-    Match(Position, Bytes),
+    /// The row has this position in the result. The term has moved there.
+    Match(Position, RowMatch),
     /// The row is deleted or has expired.
     Deleted,
     /// The row does not match, or belongs to an earlier page.
@@ -89,8 +87,8 @@ impl Examiner<'_, '_> {
         }
 
         // Equal objects have equal bytes, so most rows need no merge.
-        let is_same = copies.shown.windows(2).all(|pair| pair[0].1 == pair[1].1) || self.is_one_object(copies);
-        let object = match copies.contents().min_by_key(|content| content.object().is_none()) {
+        let is_same = copies.shown.windows(2).all(|pair| pair[0].1 == pair[1].1);
+        let object = match copies.contents().next() {
             Some(Content::Object(object)) if is_same => object.clone(),
             Some(Content::Summary(_)) if is_same || Rule::DifferingSummariesAreRead.is_broken() => {
                 return self.summaries(copies);
@@ -122,15 +120,13 @@ impl Examiner<'_, '_> {
         self.object(named_at, &got.object, wall)
     }
 
-    /// Returns whether each replica has sent the same object or its summary.
-    fn is_one_object(&self, copies: &RowCopies) -> bool {
-        let Some(object) = copies.contents().find_map(Content::object) else { return false };
-        let digest = || Digest::of_encoded(self.cx.cluster.digest_key, &self.selection.place(&copies.position), object);
-        copies.shown.iter().all(|(_, content)| match content {
-            Some(Content::Object(other)) => other == object,
-            Some(Content::Summary(summary)) => summary.digest == digest(),
-            Some(Content::Entry | Content::TooLarge) | None => false,
-        })
+    /// Examines a row that a replica has found in a range that is equal at a quorum.
+    pub(super) fn found(&self, position: &Position, found: FoundRow) -> Verdict {
+        match found {
+            _ if !self.selection.selects(position) => Verdict::Filtered,
+            FoundRow::Match(found) => self.locate(position, found),
+            FoundRow::Read => Verdict::Read(None),
+        }
     }
 
     fn is_deleted(&self, content: &Content) -> bool {
@@ -146,35 +142,36 @@ impl Examiner<'_, '_> {
         let selection = self.selection;
         if copies.contents().all(|content| self.is_deleted(content)) {
             Verdict::Deleted
-        } else if selection.scan.values || selection.reads_fields() || selection.has_votes() {
+        } else if selection.scan.values || selection.query.reads_fields() || selection.has_votes() {
             Verdict::Read(None)
         } else {
-            Verdict::Match(copies.position.clone(), Bytes::new())
+            Verdict::Match(copies.position.clone(), RowMatch::default())
         }
     }
 
-    /// Checks all conditions, and finds the row's own position. A row that cannot be decoded counts as missing.
+    /// Checks all conditions.
     fn object(&mut self, named_at: &Position, object: &Bytes, wall: WallTime) -> Verdict {
-        let Selection { info, scan, query, after, .. } = self.selection;
-        if Object::is_absent_in(object, info.spec.conflict(), wall).unwrap_or(true) {
-            return Verdict::Deleted;
+        let Selection { info, scan, query, .. } = self.selection;
+        let filter = RowFilter { query, values: scan.values, conflict: info.spec.conflict(), wall };
+        match filter.check(object, &mut self.work.weight) {
+            Ok(found) => self.locate(named_at, found),
+            Err(Mismatch::Deleted) => Verdict::Deleted,
+            Err(Mismatch::Filtered) => Verdict::Filtered,
         }
+    }
 
-        let mut position = named_at.clone();
-        if self.selection.reads_fields() {
-            let decoded = Object::decode_shared(object).unwrap_or_default();
-            self.work.weight += decoded.weight() + object.len() * query.passes_count();
-            let Some(term) = query.position(&decoded, info.spec.conflict(), wall) else { return Verdict::Filtered };
-            if self.by_key {
-                position.entry.term = Bytes::new();
-            } else if !Rule::OwnPositionOnly.is_broken() || position.entry.term.is_empty() {
-                position.entry.term = term.0;
-            }
+    /// Finds the own position of a matching row.
+    fn locate(&self, named_at: &Position, mut found: RowMatch) -> Verdict {
+        let (mut position, term) = (named_at.clone(), std::mem::take(&mut found.term));
+        if self.by_key {
+            position.entry.term = Bytes::new();
+        } else if !Rule::OwnPositionOnly.is_broken() || position.entry.term.is_empty() {
+            position.entry.term = term;
         }
-        if after.as_ref().is_some_and(|after| position <= *after) {
+        if self.selection.after.as_ref().is_some_and(|after| position <= *after) {
             return Verdict::Filtered;
         }
-        Verdict::Match(position, if scan.values { object.clone() } else { Bytes::new() })
+        Verdict::Match(position, found)
     }
 
     /// Merges objects that differ between replicas, and sends each replica what it lacks.
@@ -214,8 +211,7 @@ impl RowCopies {
         let bytes = |content: &Content| {
             if let Content::Summary(summary) = content { summary.bytes as usize } else { content.held_bytes() }
         };
-        let IndexEntry { term, collection, key } = &self.position.entry;
-        term.len() + collection.len() + key.len() + self.contents().map(bytes).max().unwrap_or(0)
+self.position.entry.bytes_count() + self.contents().map(bytes).max().unwrap_or(0)
     }
 }
 

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{Page, Row};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::peer::RowMatch;
+use shoal_protocol::query::Totals;
 
 use super::selection::{Position, Selection};
 use crate::quorum::ClusterView;
@@ -14,7 +16,7 @@ use crate::quorum::ClusterView;
 /// The matching rows that were found so far.
 #[derive(Debug, Default)]
 pub(super) struct Results {
-    objects: BTreeMap<Position, Bytes>,
+    objects: BTreeMap<Position, RowMatch>,
     bytes: usize,
     /// The last position that the page can have, once it is full.
     end: Option<Position>,
@@ -26,7 +28,7 @@ pub(super) struct Results {
 
 impl Results {
     /// Adds a row, and drops the last ones beyond the limits. The first row may have any size.
-    pub(super) fn insert(&mut self, position: Position, object: Bytes, count_max: usize, bytes_max: usize) {
+    pub(super) fn insert(&mut self, position: Position, object: RowMatch, count_max: usize, bytes_max: usize) {
         if self.end.as_ref().is_some_and(|end| position > *end) {
             self.has_more = true;
             return;
@@ -72,28 +74,34 @@ impl Results {
         self.end.as_ref().is_some_and(|end| end <= frontier)
     }
 
-    /// Returns the rows up to `frontier`, their count and their cursor. Without a frontier, all rows were examined.
-    pub(super) fn into_page(self, cluster: ClusterView<'_>, selection: &Selection, frontier: Option<Position>) -> Page {
+    /// Returns the rows up to `frontier`, or their count and aggregates. Without a frontier, all rows were examined.
+    pub(super) fn into_page(self, cluster: ClusterView<'_>, selection: &Selection, frontier: Option<Position>) -> Result<Page, RequestError> {
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
-        let row = |(position, object): (Position, Bytes)| {
+        let (query, mut rows, mut count, mut totals) = (&selection.query, Vec::new(), 0, Totals::default());
+        for (position, found) in self.objects.into_iter().take_while(|(position, _)| is_within(position)) {
+            count += 1;
+            if selection.is_count {
+                totals.merge(&query.aggregates, found.totals);
+                continue;
+            }
+            let object = found.object;
             let seal = || EncodedContext::seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
-            let context = selection.scan.values.then(seal).flatten();
-            Row { collection: position.entry.collection, key: position.entry.key, object, context }
-        };
-        let rows: Vec<Row> =
-            self.objects.into_iter().take_while(|(position, _)| is_within(position)).map(row).collect();
+            let context = (selection.scan.values && query.select.is_empty()).then(seal).flatten();
+            rows.push(Row { collection: position.entry.collection, key: position.entry.key, object, context });
+        }
         let left_out = self.left_out.filter(|(position, is_ordered)| !is_ordered || is_within(position));
-        Page {
-            count: u32::try_from(rows.len()).unwrap_or(u32::MAX),
-            rows: if selection.is_count { Vec::new() } else { rows },
+        Ok(Page {
+            count,
+            rows,
+            aggregates: totals.into_json(&query.aggregates)?,
             left_out: left_out.map(|(position, _)| (position.entry.collection, position.entry.key)),
             cursor: end.map(|end| end.into_cursor(selection)),
             ..Page::default()
-        }
+        })
     }
 }
 
-fn bytes_of(position: &Position, object: &Bytes) -> usize {
-    position.entry.collection.len() + position.entry.key.len() + object.len()
+fn bytes_of(position: &Position, object: &RowMatch) -> usize {
+    position.entry.collection.len() + position.entry.key.len() + object.bytes_count()
 }

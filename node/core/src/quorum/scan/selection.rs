@@ -40,7 +40,7 @@ pub(super) struct Selection {
 
 /// The place of a row in an order. The term is empty in the order of keys. The lesser position comes first, also in a
 /// descending order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub(super) struct Position {
     pub(super) entry: IndexEntry,
     is_reverse: bool,
@@ -57,7 +57,8 @@ pub(super) enum IndexObstacle {
 
 impl Selection {
     pub(super) fn new(cluster: ClusterView<'_>, find: Find, pinned: Option<Vec<NodeId>>) -> Result<Self, RequestError> {
-        let Find { mut scan, mut query, count: is_count } = find;
+        let Find { mut scan, mut query, count } = find;
+        let is_count = count || !query.aggregates.is_empty();
         let info = validate::keyspace(cluster, scan.keyspace)?.clone();
         query.check()?;
         if scan.limit == 0 {
@@ -161,17 +162,12 @@ impl Selection {
     /// Returns whether a row is in the scope and in the range of keys.
     pub(super) fn selects(&self, position: &Position) -> bool {
         let IndexEntry { collection, key, .. } = &position.entry;
-        self.collection.as_ref().is_none_or(|own| own == collection) && self.scan.selects(key) && self.keys.admits(key)
+        self.collection.as_ref().is_none_or(|own| compare(own, collection).is_eq()) && self.scan.selects(key) && self.keys.admits(key)
     }
 
     /// Returns the collection and the keys of the only rows that can match, if the query names them.
     pub(super) fn named_keys(&self) -> Option<(&Bytes, &[Bytes])> {
         self.collection.as_ref().zip(self.keys.named.as_deref())
-    }
-
-    /// Returns whether the fields of a row decide on its place in the result.
-    pub(super) const fn reads_fields(&self) -> bool {
-        !self.query.conditions.is_empty() || self.query.order.is_some()
     }
 
     pub(super) const fn has_votes(&self) -> bool {
@@ -187,7 +183,7 @@ impl Selection {
         }
         let is_building = obstacle == IndexObstacle::Building;
         let keyspace = &self.info.name;
-        let path = quoted(self.query.order_path().map(ToString::to_string).unwrap_or_default());
+        let path = quoted(FieldPath::join(&self.query.index_paths()));
         let command = match &self.collection {
             _ if is_building => format!("shoal index list {keyspace}"),
             Some(collection) if collection.is_empty() => format!("shoal index create {keyspace} {path}"),
@@ -215,7 +211,14 @@ impl Position {
 
 impl Ord for Position {
     fn cmp(&self, other: &Self) -> Ordering {
-        if self.is_reverse { other.entry.cmp(&self.entry) } else { self.entry.cmp(&other.entry) }
+        let (a, b) = if self.is_reverse { (&other.entry, &self.entry) } else { (&self.entry, &other.entry) };
+        compare(&a.term, &b.term).then_with(|| compare(&a.collection, &b.collection)).then_with(|| a.key.cmp(&b.key))
+    }
+}
+
+impl PartialEq for Position {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
     }
 }
 
@@ -252,13 +255,18 @@ fn predecessor(key: &[u8]) -> Bytes {
     below.into()
 }
 
+/// Compares bytes that are often empty. On some processors, `memcmp` is very slow at their dangling pointers.
+fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) }
+}
+
 fn bad(reason: &str) -> RequestError {
     RequestError::BadRequest { reason: reason.into() }
 }
 
 /// Quotes a word for a POSIX shell, if it needs that. An operator may paste a command with a path that a client chose.
 fn quoted(word: String) -> String {
-    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-,".contains(&byte));
     if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 

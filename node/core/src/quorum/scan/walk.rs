@@ -1,7 +1,8 @@
-//! A k-way merge of the lists of a plan: one for a collection, or one for each partition.
+//! A k-way merge of the lists of a plan.
 //!
 //! Shape: all lists are asked at once, each for its share of the page. A list that has given many rows is asked for more
 //! at a time. Whenever the merge must wait, it also refills the lists that run low, so that they share the round trip.
+//! All requests of a round for one node leave as one batch.
 //! Invariant: a position is passed only when every list has shown its head or its end.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::index::IndexEntry;
-use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::codec;
+use shoal_protocol::peer::{Detail, ListRequest, PeerResponse, Refusal, ReplicaRequest, RowRun};
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
 use shoal_storage::rules::Rule;
@@ -19,7 +20,8 @@ use shoal_storage::rules::Rule;
 use super::EXAMINED_ROWS_MAX;
 use super::copies::{Content, EXAMINED_PAGES_MAX, RowCopies};
 use super::feeds::{Feed, FeedState, Feeds};
-use super::plan::{Portion, QueryPlan};
+use super::lists::Portion;
+use super::plan::QueryPlan;
 use super::selection::{Position, Selection};
 use crate::quorum::{ClusterView, OpContext, VIEW_RETRY};
 
@@ -30,8 +32,10 @@ pub(super) struct ListWalk {
     /// Empty until the walk begins, because a scan that waits for memory has reserved none.
     lists: Vec<Feeds>,
     agenda: Agenda,
-    /// The list and the replica of each open request.
-    requests: BTreeMap<RequestId, (usize, NodeId)>,
+    /// The lists and the replica of each open request.
+    requests: BTreeMap<RequestId, (Vec<usize>, NodeId)>,
+    /// The query as in `Detail::Matches`.
+    query: Bytes,
     progress: Progress,
     /// When to read one more replica of each list that holds up the merge.
     hedge_at: Option<Instant>,
@@ -70,12 +74,16 @@ struct Progress {
     lacks_wild_keys: bool,
     /// How many replicas are left of a list that cannot reach its quorum, and how many it needs.
     shortage: Option<(u8, u8)>,
+    /// Whether each partition seeks its quorum by itself, because replicas have refused a list of several.
+    is_split: bool,
     has_ended: bool,
 }
 
 /// The result of one step of the merge.
 pub(super) enum Next {
-    Row(Box<RowCopies>),
+    Row(RowCopies),
+    /// Rows that are equal at a quorum, up to `position`. See `RowCopies` for `before`.
+    Run { position: Position, before: Option<Position>, run: RowRun },
     /// Replicas were asked.
     Wait,
     End,
@@ -95,6 +103,7 @@ impl ListWalk {
             lists,
             agenda,
             requests,
+            query: Bytes::new(),
             progress,
             hedge_at: None,
             retry_at: None,
@@ -106,11 +115,9 @@ impl ListWalk {
     /// Takes the next row, or asks replicas for about `wanted` further ones.
     pub(super) fn next(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: usize) -> Next {
         if self.lists.is_empty() {
-            let lists = self.plan.lists(selection).into_iter();
-            self.lists = lists.map(|list| Feeds::new(cx.cluster, selection, &self.plan, list)).collect();
-            self.agenda.changed.extend(0..self.lists.len());
+            self.begin(cx.cluster, selection);
         }
-        if let Err(failure) = self.find_heads(cx.cluster) {
+        if let Some(failure) = self.find_heads(cx.cluster, selection) {
             return failure;
         }
         if !self.agenda.blocked.is_empty() {
@@ -130,20 +137,46 @@ impl ListWalk {
                 self.agenda.heads.insert((head, at));
                 return Next::TooLong;
             }
-            return Next::Row(Box::new(self.take(head, at)));
+            return self.take(head, at);
         }
         self.progress.has_ended = true;
         Next::End
     }
 
-    fn find_heads(&mut self, cluster: ClusterView<'_>) -> Result<(), Next> {
+    /// Makes the lists, which are read from the last position on. Responses for earlier ones are ignored.
+    fn begin(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
+        let lists = self.plan.lists(selection, cluster.rings, self.progress.is_split).into_iter();
+        self.lists = lists.map(|list| Feeds::new(cluster, selection, &self.plan, list)).collect();
+        self.agenda = Agenda { changed: (0..self.lists.len()).collect(), ..Agenda::default() };
+        self.requests.clear();
+
+        // A backup of a consistent keyspace compares each read with the object that the pinned replicas have shown.
+        let needs_copies = self.plan.has_index() || (selection.pinned.is_some() && selection.has_votes());
+        if !needs_copies && selection.query.reads_fields() {
+            self.query = codec::encode(&selection.query).freeze();
+        }
+        if needs_copies || self.query.len() * self.lists.len() > QUERIES_BYTES_MAX {
+            for list in &mut self.lists {
+                list.comparison.give_up();
+            }
+        }
+    }
+
+    /// Returns the failure of a list that has no quorum.
+    fn find_heads(&mut self, cluster: ClusterView<'_>, selection: &Selection) -> Option<Next> {
         while let Some(at) = self.agenda.changed.pop() {
             let list = &mut self.lists[at];
-            if !list.recruit(cluster) {
+            let has_head = list.settle(selection);
+            if !list.comparison.has_ended && !list.recruit(cluster) && !has_head {
+                if list.lacks_partition && !list.list.further.is_empty() {
+                    self.progress.is_split = true;
+                    self.begin(cluster, selection);
+                    continue;
+                }
                 self.progress.shortage = Some(list.reach(|_| true));
-                return Err(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
+                return Some(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
             }
-            if list.settle() {
+            if has_head {
                 self.agenda.blocked.remove(&at);
                 self.agenda.heads.extend(list.head().map(|head| (head.clone(), at)));
             } else {
@@ -151,27 +184,32 @@ impl ListWalk {
             }
             self.agenda.drained.insert(at);
         }
-        Ok(())
+        None
     }
 
-    fn take(&mut self, position: Position, at: usize) -> RowCopies {
+    fn take(&mut self, position: Position, at: usize) -> Next {
         let (list, progress) = (&mut self.lists[at], &mut self.progress);
-        let before = progress.passed.replace(position.clone());
-        let copies = RowCopies { shown: list.take(&position), position, before };
-        let bytes = copies.stored_bytes();
-        list.taken_count += 1;
+        let (count, bytes, next) = if let Some((last, run)) = list.comparison.decided.pop_front() {
+            progress.unmerged_bytes -= run.shown_bytes();
+            (run.rows_count(), run.bytes as usize, Next::Run { position, before: progress.passed.replace(last), run })
+        } else {
+            let before = progress.passed.replace(position.clone());
+            let copies = RowCopies { shown: list.take(&position), position, before };
+            progress.unmerged_bytes -= copies.contents().map(Content::held_bytes).sum::<usize>();
+            (1, copies.stored_bytes(), Next::Row(copies))
+        };
+        list.taken_count += count;
         list.taken_bytes += bytes;
-        progress.taken_count += 1;
+        progress.taken_count += count;
         progress.taken_bytes += bytes;
-        progress.unmerged_bytes -= copies.contents().map(Content::held_bytes).sum::<usize>();
         self.agenda.changed.push(at);
-        copies
+        next
     }
 
-    /// Exempts a deleted row from the limits, if reaching them would fail the plan instead of ending a page.
-    pub(super) const fn exempt(&mut self, stored_bytes: usize) {
+    /// Exempts deleted rows from the limits, if reaching them would fail the plan instead of ending a page.
+    pub(super) const fn exempt(&mut self, count: usize, stored_bytes: usize) {
         if !self.plan.is_ordered {
-            self.progress.exempt_count += 1;
+            self.progress.exempt_count += count;
             self.progress.exempt_bytes += stored_bytes;
         }
     }
@@ -180,27 +218,69 @@ impl ListWalk {
     fn refill(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: usize) {
         self.hedge_at.get_or_insert(cx.cluster.now.instant + HEDGE_DELAY);
         let reads_ahead = self.lists.len() > 1;
+        let mut by_node: BTreeMap<NodeId, Vec<(usize, ListRequest)>> = BTreeMap::new();
         for at in std::mem::take(&mut self.agenda.drained) {
-            let portion = self.portion(cx, &self.lists[at], wanted);
-            let Feeds { list, feeds, .. } = &mut self.lists[at];
-            let sender = feeds.keys().copied().find(|node| *node != cx.cluster.me);
-            for (node, feed) in feeds.iter_mut() {
-                let low_count = if reads_ahead { feed.received_count / 2 } else { 0 };
-                if feed.state != FeedState::Idle || feed.rows.len() > low_count || !cx.cluster.alive.contains(node) {
+            let list = &self.lists[at];
+            let comparison = &list.comparison;
+            if comparison.has_ended || comparison.decided.len() > comparison.received_count / 2 {
+                continue;
+            }
+            for (node, feed) in list.feeds.iter() {
+                if !feed.is_low(reads_ahead) || !cx.cluster.alive.contains(node) {
                     continue;
                 }
-                let after = feed.rows.back().map(|(position, _)| position).or(self.progress.passed.as_ref());
-                feed.state = FeedState::Waiting(cx.next_request_id());
-                self.requests.insert(cx.next_request_id(), (at, *node));
-                let portion = Portion { is_second_copy: *node != cx.cluster.me && Some(*node) != sender, ..portion };
-                cx.send_request(*node, self.plan.request(selection, *list, after, portion));
+                // Digests can be equal only if all replicas begin at one position, whenever each is asked.
+                let passed = self.progress.passed.as_ref().filter(|_| comparison.gap().is_some());
+                let after = feed.rows.back().map(|(position, _)| position).or(passed.max(comparison.after.as_ref()));
+                let portion = Portion {
+                    detail: self.detail(selection, list, list.evaluator(cx.cluster.me) == Some(*node)),
+                    is_local: *node == cx.cluster.me,
+                    ..self.portion(cx, list, wanted)
+                };
+                by_node.entry(*node).or_default().push((at, self.plan.request(selection, &list.list, after, portion)));
             }
+        }
+
+        for (node, requests) in by_node {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            for (at, request) in requests {
+                if bytes >= BATCH_BYTES_MAX {
+                    self.send(cx, selection, node, std::mem::take(&mut batch));
+                    bytes = 0;
+                }
+                bytes += request.bytes_max();
+                batch.push((at, request));
+            }
+            self.send(cx, selection, node, batch);
+        }
+    }
+
+    /// Sends the requests for some lists as one.
+    fn send(&mut self, cx: &mut OpContext<'_>, selection: &Selection, node: NodeId, batch: Vec<(usize, ListRequest)>) {
+        let (asked, mut lists): (Vec<usize>, Vec<ListRequest>) = batch.into_iter().unzip();
+        for at in &asked {
+            if let Some(feed) = self.lists[*at].feeds.get_mut(&node) {
+                feed.state = FeedState::Waiting(cx.next_request_id());
+            }
+        }
+        let is_single = matches!(asked[..], [at] if self.lists[at].list.further.is_empty());
+        self.requests.insert(cx.next_request_id(), (asked, node));
+        let keyspace = selection.scan.keyspace;
+        cx.send_request(node, if is_single { lists.remove(0).into() } else { ReplicaRequest::Batch { keyspace, lists } });
+    }
+
+    fn detail(&self, selection: &Selection, list: &Feeds, is_evaluator: bool) -> Detail {
+        match list.comparison.gap() {
+            Some(_) => Detail::Rows,
+            None if is_evaluator => Detail::Matches { query: self.query.clone(), values: selection.scan.values },
+            None => Detail::Ranges,
         }
     }
 
     /// Returns a list's even share of the page, and more in proportion to what it has given so far.
     fn portion(&self, cx: &OpContext<'_>, list: &Feeds, wanted: usize) -> Portion {
         let rows = 1 + (2 * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
+        let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
         let pool = cx.response_bytes_max as u64 / 2;
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
         let bytes = pool / self.lists.len() as u64 + earned;
@@ -208,7 +288,8 @@ impl ListWalk {
             rows_max: u32::try_from(rows.min(wanted).min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(bytes.min(pool)).unwrap_or(u32::MAX),
             wall: cx.cluster.now.wall,
-            is_second_copy: false,
+            detail: Detail::Rows,
+            is_local: false,
         }
     }
 
@@ -218,44 +299,43 @@ impl ListWalk {
         cx: &mut OpContext<'_>,
         selection: &Selection,
         id: RequestId,
-        mut response: PeerResponse,
+        response: PeerResponse,
     ) -> Vec<Position> {
-        let Some((at, node)) = self.requests.remove(&id) else { return Vec::new() };
-        let list = &mut self.lists[at];
-        let Some(feed) = list.feeds.get_mut(&node).filter(|feed| feed.state == FeedState::Waiting(id)) else {
-            return Vec::new();
-        };
-        self.agenda.changed.push(at);
+        let Some((asked, node)) = self.requests.remove(&id) else { return Vec::new() };
+        let refusal = if let PeerResponse::Refused(refusal) = &response { refusal.clone() } else { Refusal::Malformed };
+        let responses = if let PeerResponse::Batch(responses) = response { responses } else { vec![response] };
+        let responses = responses.into_iter().chain(std::iter::repeat(PeerResponse::Refused(refusal)));
 
         let mut wild = Vec::new();
-        if let PeerResponse::Entries(page) = &mut response
-            && !(Rule::WildKeysEveryResponse.is_broken() && feed.received_count > 0)
-        {
-            self.progress.lacks_wild_keys |= page.wild.is_none();
-            wild = page.wild.take().unwrap_or_default();
-        }
-        list.lacks_index |= response == PeerResponse::Refused(Refusal::NotIndexed);
+        for (at, mut response) in asked.into_iter().zip(responses) {
+            let list = &mut self.lists[at];
+            let Some(feed) = list.feeds.get_mut(&node).filter(|feed| feed.state == FeedState::Waiting(id)) else {
+                continue;
+            };
+            self.agenda.changed.push(at);
 
-        if response == PeerResponse::Refused(Refusal::UnknownView) {
-            feed.state = FeedState::Behind;
-            self.retry_at.get_or_insert(cx.cluster.now.instant + VIEW_RETRY);
-            if self.behind.insert(node) {
-                cx.exchange_metadata(node);
+            if let PeerResponse::Entries(page) = &mut response
+                && !(Rule::WildKeysEveryResponse.is_broken() && feed.received_count > 0)
+            {
+                self.progress.lacks_wild_keys |= page.wild.is_none();
+                wild.extend(page.wild.take().unwrap_or_default());
             }
-        } else if let Some((rows, finished)) = rows_of(selection, &self.plan, response) {
-            self.progress.unmerged_bytes += rows.iter().map(|(_, content)| content.held_bytes()).sum::<usize>();
-            feed.state = if finished { FeedState::Finished } else { FeedState::Idle };
-            feed.received_count = rows.len();
-            feed.rows.extend(rows);
-        } else {
-            list.feeds.remove(&node);
+            if response == PeerResponse::Refused(Refusal::UnknownView) {
+                feed.state = FeedState::Behind;
+                self.retry_at.get_or_insert(cx.cluster.now.instant + VIEW_RETRY);
+                if self.behind.insert(node) {
+                    cx.exchange_metadata(node);
+                }
+            } else {
+                self.progress.unmerged_bytes += list.receive(selection, node, response);
+            }
         }
         wild.into_iter().map(|(collection, key)| selection.position(Bytes::new(), collection, key)).collect()
     }
 
     /// Gives up the feeds that wait for `node`.
     pub(super) fn lost(&mut self, node: NodeId) {
-        for (_, (at, _)) in self.requests.extract_if(.., |_, (_, to)| *to == node) {
+        for at in self.requests.extract_if(.., |_, (_, to)| *to == node).flat_map(|(_, (asked, _))| asked) {
             self.lists[at].feeds.remove(&node);
             self.agenda.changed.push(at);
         }
@@ -282,12 +362,14 @@ impl ListWalk {
     /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet are read again.
     pub(super) fn view_changed(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
         let is_outdated = std::mem::replace(&mut self.horizon, cluster.calendar.horizon) != self.horizon;
+        // The partitions of a list may no longer have the same replicas.
+        if self.lists.iter().any(|list| !list.list.further.is_empty()) {
+            return self.begin(cluster, selection);
+        }
         for list in &mut self.lists {
             list.add_layouts(cluster, selection, &self.plan);
             if is_outdated {
-                for feed in list.feeds.values_mut() {
-                    *feed = Feed::default();
-                }
+list.clear();
             }
         }
         self.agenda.changed.extend(0..self.lists.len());
@@ -321,8 +403,8 @@ impl ListWalk {
 
     /// Returns the error that describes the list that has too few replicas or the fewest responses, or else a read without any.
     pub(super) fn unavailable(&self) -> RequestError {
-        let lacking =
-            self.lists.iter().map(|list| list.reach(Feed::is_ready)).filter(|(replied, needed)| replied < needed);
+        let waiting = self.lists.iter().filter(|list| !list.comparison.has_head());
+        let lacking = waiting.map(|list| list.reach(Feed::is_ready)).filter(|(replied, needed)| replied < needed);
         let (replied, needed) = self.progress.shortage.or(lacking.min()).unwrap_or((0, 1));
         RequestError::Unavailable { replied, needed }
     }
@@ -332,30 +414,10 @@ impl ListWalk {
     }
 }
 
-/// Returns the rows of a response, and whether its list ends with them; `None` for a refusal.
-fn rows_of(
-    selection: &Selection,
-    plan: &QueryPlan,
-    response: PeerResponse,
-) -> Option<(Vec<(Position, Content)>, bool)> {
-    let at = |collection, key| selection.position(Bytes::new(), collection, key);
-    if let PeerResponse::Rows { rows, finished } = response {
-        Some((rows.into_iter().map(|(c, key, object)| (at(c, key), Content::Object(object))).collect(), finished))
-    } else if let PeerResponse::Summaries { rows, finished } = response {
-        Some((rows.into_iter().map(|(c, key, summary)| (at(c, key), Content::Summary(summary))).collect(), finished))
-    } else if let PeerResponse::TooLarge { collection, key, .. } = response {
-        Some((vec![(at(collection, key), Content::TooLarge)], false))
-    } else if let PeerResponse::Entries(page) = response {
-        let row = |IndexEntry { term, collection, key }| {
-            let term = if plan.walks_by_key() { Bytes::new() } else { term };
-            (selection.position(term, collection, key), Content::Entry)
-        };
-        Some((page.entries.into_iter().map(row).collect(), page.finished))
-    } else {
-        None
-    }
-}
-
+/// Bytes of requests and their responses after which a batch ends: more than a round of scans has, and well below a frame.
+const BATCH_BYTES_MAX: usize = 5 << 20;
+/// Bytes of the copies of a query in one round. The rows of a round have as many, so beyond that they are sent instead.
+const QUERIES_BYTES_MAX: usize = 2 << 20;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;
 /// Time after which a scan reads one more replica. Guess: a busy disk reads a page in less.

@@ -168,7 +168,7 @@ impl Tale {
             PeerResponse::TooLarge { .. } => "too large".into(),
             PeerResponse::Metadata { .. }
             | PeerResponse::Rows { .. }
-            | PeerResponse::Summaries { .. }
+            | PeerResponse::Summaries { .. } | PeerResponse::Ranges(_) | PeerResponse::Batch(_)
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::ChangedKeys { .. }

@@ -293,7 +293,7 @@ impl World {
     /// Lets a mutant ignore that the sender of a request lacks a layout that the node knows.
     fn forge_view(&self, node: usize, call: &mut PeerCall) {
         let is_read =
-            matches!(call.request, PeerRequest::Replica(ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_)));
+            matches!(call.request, PeerRequest::Replica(ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Batch { .. }));
         let is_blind = match self.mutant {
             Some(Mutant::ReadUnderAnyView) => is_read,
             Some(Mutant::WriteUnderAnyView) => !is_read,

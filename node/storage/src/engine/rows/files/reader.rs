@@ -11,6 +11,7 @@ use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::rows::RowsReader;
 use crate::engine::rows::snapshot::Snapshot;
 use crate::engine::{Doubt, FileDoubts, guarded, read_ahead};
+use crate::index::{LookedUp, LookupRequest};
 use crate::key::{RowKey, encode_partition};
 use crate::rowset::ScannedRows;
 
@@ -84,6 +85,18 @@ impl FilesReader {
             Bound::Unbounded => 0,
         })?;
         self.blaming(file.number, || file.rows.scan(request))
+    }
+
+    /// Searches an index in each partition of a request, until one fails.
+    pub(in crate::engine) fn look_up(&self, mut request: LookupRequest) -> Result<LookedUp, StoreFailure> {
+        for partition in std::mem::take(&mut request.partitions) {
+            request.move_to(partition);
+            let result = self.read(partition, |file| file.look_up(&mut request))?;
+            if result.is_err() {
+                return Ok(LookedUp { request, result });
+            }
+        }
+        Ok(LookedUp { request, result: Ok(()) })
     }
 
     /// Returns the partitions of all files with their sizes.

@@ -4,10 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::Arc;
 
 use shoal_protocol::id::Partition;
-use shoal_protocol::index::{IndexEntry, IndexPage};
 use shoal_protocol::object::Object;
 
 use crate::effect::StoreFailure;
@@ -15,6 +13,7 @@ use crate::engine::failed;
 use crate::engine::rows::snapshot::Snapshot;
 use crate::engine::rows::strays::{Search, is_stray};
 use crate::index::entry::{self, EntryRange, Section, entries_of};
+use crate::index::first::FirstEntries;
 use crate::index::{Indexes, LookupError, LookupRequest};
 use crate::key::{RowKey, encode_partition, successor};
 use crate::row::SealedKind;
@@ -24,7 +23,8 @@ use crate::rules::Rule;
 use super::{SectionHeader, Sections, may_have_rows};
 
 impl Snapshot {
-    pub(crate) fn look_up(&self, request: &LookupRequest) -> Result<Result<IndexPage, LookupError>, StoreFailure> {
+    /// Searches the present section of a request.
+    pub(crate) fn look_up(&self, request: &mut LookupRequest) -> Result<Result<(), LookupError>, StoreFailure> {
         let extent = request.section.extent();
         let is_built = match SectionHeader::read(&self.indexes, request.section)? {
             Some(header) => header.next.is_none(),
@@ -40,37 +40,23 @@ impl Snapshot {
             return Ok(Err(LookupError::Quarantined));
         }
 
-        let mut stray = None;
-        let [requested, wild] = request.ranges.each_ref().map(|(range, postings)| {
-            let mut entries = postings.clone();
-            stray = self.first_entries(range, &mut entries)?.or(stray.take());
-            Ok::<_, StoreFailure>(page_of(range, entries, request.across))
-        });
-        let ((entries, finished), (wild, is_all)) = (requested?, wild?);
-        let wild = is_all.then(|| wild.into_iter().map(|entry| (entry.collection, entry.key)).collect());
-        Ok(stray.map_or(Ok(IndexPage { entries, finished, wild }), |key| Err(LookupError::Stray(key))))
+        for (ranges, page) in &mut request.searches {
+            for range in ranges.iter() {
+                if page.needs(range) && let Some(stray) = self.search_entries(range, page)? {
+                    return Ok(Err(LookupError::Stray(stray)));
+                }
+            }
+        }
+        Ok(Ok(()))
     }
 
-    /// Adds a page of a range to `entries`, and the next entry if there is one. Returns a key beside a stray.
-    fn first_entries(&self, range: &EntryRange, entries: &mut Vec<Arc<[u8]>>) -> Result<Option<Vec<u8>>, StoreFailure> {
-        let (from, to, mut fits) = (&range.from[..], &range.to[..], range.limit());
-        let start = if range.reverse { Excluded(to) } else { Included(from) };
-        Search { kind: SealedKind::Index, start, reverse: range.reverse }.run(&self.indexes, |entry, _| {
-            let is_within = (from..to).contains(&entry);
-            entries.extend(is_within.then(|| entry.into()));
-            Ok(is_within && fits(entry))
-        })
+    /// Offers the entries of a range to a page. Returns a key beside a stray.
+    fn search_entries(&self, range: &EntryRange, page: &mut FirstEntries) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let (from, to, reverse) = (&range.from[..], &range.to[..], page.reverse);
+        let start = if reverse { Excluded(to) } else { Included(from) };
+        Search { kind: SealedKind::Index, start, reverse }
+            .run(&self.indexes, |entry, _| Ok((from..to).contains(&entry) && page.offer(range, entry)))
     }
-}
-
-/// Returns the first page of `entries`, and whether it has them all. Each source has given more than a page or all that it
-/// has, so the page has no gap.
-fn page_of(range: &EntryRange, mut entries: Vec<Arc<[u8]>>, across: bool) -> (Vec<IndexEntry>, bool) {
-    entries.sort_by(|a, b| if range.reverse { b.cmp(a) } else { a.cmp(b) });
-    entries.dedup();
-    let mut fits = range.limit();
-    let count = entries.iter().take_while(|entry| fits(entry)).count();
-    (entries[..count].iter().filter_map(|entry| entry::decode(entry, across)).collect(), count == entries.len())
 }
 
 /// Compares the rows of a step of the scrub with the built sections of their partition.

@@ -1,0 +1,180 @@
+//! The lists of a plan, and the requests for them.
+//!
+//! Shape: the rows of each partition are a list, and so is each row that a query names. An index has one list for all
+//! partitions with the same replicas. Source: docs/design/queries.md#across-a-keyspace.
+//! Invariant: the partitions of a list have the same replicas in each active layout, so its quorum is one of each.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::index::{IndexEntry, LookupRange, PeerLookup};
+use shoal_protocol::peer::{Detail, ListRequest, PeerScan, Summarize};
+use shoal_protocol::query::TermRange;
+use shoal_protocol::time::WallTime;
+use shoal_storage::rules::Rule;
+
+use super::keys::successor;
+use super::plan::{QueryPlan, is_one_term};
+use super::selection::{Position, Selection};
+use crate::cluster::ring::Rings;
+
+/// A sorted sequence that each replica of some partitions has.
+#[derive(Clone, Debug)]
+pub(super) struct List {
+    pub(super) partition: Partition,
+    /// The indexes of the other partitions.
+    pub(super) further: Vec<u16>,
+    /// Which index of the plan, or which named key.
+    source: usize,
+}
+
+/// What one response of a replica is to have.
+#[derive(Clone, Debug)]
+pub(super) struct Portion {
+    pub(super) rows_max: u32,
+    pub(super) bytes_max: u32,
+    /// The coordinator's time, which decides what has expired.
+    pub(super) wall: WallTime,
+    pub(super) detail: Detail,
+    /// Whether the replica is this node's own.
+    pub(super) is_local: bool,
+}
+
+impl QueryPlan {
+    /// Returns the lists that the walk merges. If it `is_split`, each has one partition.
+    pub(super) fn lists(&self, selection: &Selection, rings: &Rings, is_split: bool) -> Vec<List> {
+        let class = selection.info.spec.class;
+        let single = |partition, source| List { partition, further: Vec::new(), source };
+        if let Some((collection, keys)) = selection.named_keys().filter(|_| !self.has_index()) {
+            let lists = keys.iter().enumerate().map(|(source, key)| {
+                let place = Place { keyspace: selection.info.id, collection: collection.clone(), key: key.clone() };
+                single(place.partition(class), source)
+            });
+            return lists.filter(|list| selection.partitions.contains(&list.partition.index)).collect();
+        }
+
+        let lists = selection.partitions.clone().map(|index| single(Partition { class, index }, 0));
+        if !self.has_index() {
+            return lists.collect();
+        }
+        let lists: Vec<List> = if is_split || lists.len() == 1 { lists.collect() } else { by_replicas(rings, lists) };
+        let sources = (0..self.indexes.len()).filter(|source| !self.indexes[*source].ranges.is_empty());
+        sources.flat_map(|source| lists.iter().map(move |list| List { source, ..list.clone() })).collect()
+    }
+
+    /// Returns the request for the part of a list after a position, or else for the beginning of the page.
+    pub(super) fn request(&self, selection: &Selection, list: &List, after: Option<&Position>, portion: Portion) -> ListRequest {
+        let after = after.or(selection.after.as_ref().filter(|_| self.is_ordered)).map(|after| &after.entry);
+        let Some(access) = self.indexes.get(list.source) else {
+            return ListRequest::Scan(Box::new(scan_request(selection, list, after, portion)));
+        };
+
+        let range = |terms: &TermRange| {
+            let (mut prefix, (mut from, mut to)) = (access.prefix.clone(), bounds(selection, terms));
+            // In the order of keys each range has one term, which the replicas leave out.
+            if self.by_key && self.is_ordered {
+                prefix = [&prefix[..], &terms.from[..]].concat().into();
+                for bound in [&mut from, &mut to] {
+                    bound.term = bound.term.slice(terms.from.len()..);
+                }
+            }
+            match after {
+                Some(after) if selection.scan.reverse => to = to.min(after.clone()),
+                Some(after) => from = from.max(after.successor()),
+                None => {}
+            }
+            (from < to).then_some(LookupRange { prefix, from, to: Some(to) })
+        };
+        ListRequest::Lookup(Box::new(PeerLookup {
+            class: list.partition.class,
+            partitions: [&[list.partition.index][..], &list.further[..]].concat(),
+            keyspace: selection.scan.keyspace,
+            index: access.index.id,
+            collection: selection.collection.clone().unwrap_or_default(),
+            ranges: access.ranges.iter().filter_map(range).collect(),
+            reverse: selection.scan.reverse,
+            entries_max: portion.rows_max.min(portion.bytes_max.div_ceil(ENTRY_BYTES)),
+        }))
+    }
+}
+
+/// Joins the lists whose partitions have the same replicas.
+fn by_replicas(rings: &Rings, lists: impl Iterator<Item = List>) -> Vec<List> {
+    let (mut joined, mut replicas) = (BTreeMap::<Vec<NodeId>, List>::new(), Vec::<NodeId>::new());
+    for list in lists {
+        replicas.clear();
+        for ring in rings.iter().filter(|_| !Rule::EachPartitionHasQuorum.is_broken()) {
+            let earlier_count = replicas.len();
+            replicas.extend(ring.preference(list.partition).primaries.iter().copied());
+            replicas[earlier_count..].sort_unstable();
+        }
+        if let Some(first) = joined.get_mut(&replicas) {
+            first.further.push(list.partition.index);
+        } else {
+            joined.insert(replicas.clone(), list);
+        }
+    }
+    joined.into_values().collect()
+}
+
+/// Returns the first entry of a range, and the first one beyond it. If the range has one term, both begin with that, and
+/// the range of keys narrows them.
+fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) {
+    let first = |term: Bytes| IndexEntry { term, ..IndexEntry::default() };
+    if !is_one_term(range) {
+        return (first(range.from.clone()), first(range.to.clone()));
+    }
+    let Some(collection) = &selection.collection else {
+        return (first(range.from.clone()), first(successor(&range.from)));
+    };
+
+    let scan = &selection.scan;
+    let entry = |key: &Bytes| IndexEntry { term: range.from.clone(), collection: collection.clone(), key: key.clone() };
+    let raised = scan.prefix.iter().rposition(|byte| *byte < u8::MAX);
+    let prefix_end = raised.map(|at| Bytes::from([&scan.prefix[..at], &[scan.prefix[at] + 1]].concat()));
+    let collection_end = || IndexEntry { collection: successor(collection), ..first(range.from.clone()) };
+    let to = scan.to.iter().chain(&prefix_end).min().map_or_else(collection_end, entry);
+    (entry(scan.from.iter().fold(&scan.prefix, Ord::max)), to)
+}
+
+fn scan_request(selection: &Selection, list: &List, after: Option<&IndexEntry>, portion: Portion) -> PeerScan {
+    let Portion { rows_max, bytes_max, wall, detail, is_local } = portion;
+    let (scan, partitions_count) = (&selection.scan, selection.partitions.len());
+    let named = selection.named_keys().map(|(_, keys)| &keys[list.source]);
+    // Most partitions have no row in a short page, so reading its rows afterwards moves fewer bytes.
+    let is_short = (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
+    let above_bytes = if !selection.query.reads_fields() && selection.pinned.is_none() && (!scan.values || is_short) {
+        0
+    } else if partitions_count > 1 || named.is_some() {
+        // A response has at least one row, and there is no memory for a large one from each list.
+        bytes_max / 2 * 3
+    } else {
+        u32::MAX
+    };
+    let (conflict, has_votes) = (selection.info.spec.conflict(), selection.has_votes());
+
+    // Over several collections a range of keys is a filter, with which a replica could pass over any number of rows for
+    // one response. So the coordinator applies that filter.
+    let range = selection.collection.as_ref().map(|_| (scan.prefix.clone(), scan.from.clone(), scan.to.clone()));
+    let (prefix, from, to) = range.unwrap_or_default();
+    let (from, to) = named.map_or((from, to), |key| (Some(key.clone()), Some(successor(key))));
+    PeerScan {
+        partition: list.partition,
+        keyspace: scan.keyspace,
+        collection: selection.collection.clone(),
+        prefix,
+        after: after.map(|after| (after.collection.clone(), after.key.clone())),
+        reverse: scan.reverse,
+        keys_only: false,
+        rows_max,
+        bytes_max,
+        from,
+        to,
+        summarize: Some(Summarize { detail, above_bytes, conflict, has_votes, wall }),
+    }
+}
+
+/// Bytes of a portion that count for one entry. Most entries have far fewer, and the longest about eight times as many.
+const ENTRY_BYTES: u32 = 256;
