@@ -50,7 +50,7 @@ pub use filter::Filter;
 pub use key::Key;
 pub use keyspace::{Collection, Keyspace};
 pub use lock::{Lease, Lock};
-pub use scan::{Count, Page, Row, Rows, Scan};
+pub use scan::{Aggregates, Count, Page, Row, Rows, Scan, Select, SelectedRow};
 pub use typed::{Counter, Flag, Map, Register, Set};
 pub use versioned::{Current, Versioned};
 pub use watch::Watch;

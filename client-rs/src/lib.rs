@@ -57,16 +57,16 @@ pub use shoal_protocol::object::{
     Conflict, ContentType, DocumentLifetime, Element, LeaseTerms, Operation, Value, View,
 };
 pub use shoal_protocol::policy::{GroupId, Policy, PolicyFile, UserId};
-pub use shoal_protocol::query::{FieldPath, Term};
+pub use shoal_protocol::query::{Aggregate, AggregateFunction, FieldPath, Term};
 pub use shoal_protocol::quota::{QuotaInfo, QuotaScope};
 
 #[cfg(feature = "quic")]
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current,
-    Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges, PartitionReader, Patch,
-    Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchFrom,
+    Aggregates, BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter,
+    Current, Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges, PartitionReader,
+    Patch, Register, Row, Rows, Scan, Select, SelectedRow, Set, Snapshot, Versioned, Watch, WatchFrom,
 };
 pub use error::Error;
 /// Gives `Rows` and `Watch` their method `next`.

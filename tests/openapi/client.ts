@@ -60,10 +60,10 @@ test('a query finds a patched document', async () => {
   await shoal.PATCH(KEY, { params: { path }, body: { done: false, note: null } });
   await shoal.POST(KEY, { params: { path }, body: { patch: [{ path: ['edits'], counter_add: 1 }] } });
   const params = { path: { name: 'app', index: 'edits' } };
-  assert.ifError((await shoal.PUT('/v1/keyspaces/{name}/indexes/{index}', { params, body: { path: 'edits' } })).error);
+  assert.ifError((await shoal.PUT('/v1/keyspaces/{name}/indexes/{index}', { params, body: { paths: ['edits'] } })).error);
 
   const { data } = await shoal.POST('/v1/query/{keyspace}/{collection}', { params: { path }, body: { where: { done: false, edits: { ge: 1 } } } });
-  assert.deepEqual(data?.rows?.map((row) => row.value), [{ title: 'Milk', done: false, edits: 1 }]);
+  assert.deepEqual(data?.rows?.map((row) => 'value' in row && row.value), [{ title: 'Milk', done: false, edits: 1 }]);
 });
 
 test('an error has its code', async () => {

@@ -297,7 +297,7 @@ impl Keyspace {
     /// The name has 1 to 64 of `A-Z a-z 0-9 _ - .`.
     ///
     /// # Errors
-    /// `bad_request`: the name is invalid or taken. `limit`: there are 8 indexes. `forbidden` without `admin`. After `unknown`,
+    /// `bad_request`: the paths or the name are invalid, or the name is taken. `limit`: there are 8 indexes. `forbidden` without `admin`. After `unknown`,
     /// call it again.
     pub async fn create_index(&self, name: &str, spec: IndexSpec) -> Result<IndexInfo, Error> {
         let all = self.index_request(IndexRequest::Create { name: name.into(), spec }, Repeat::CountsOnce).await?;

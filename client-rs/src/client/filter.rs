@@ -3,7 +3,7 @@
 //! Source: docs/documents.md.
 
 use shoal_protocol::error::RequestError;
-use shoal_protocol::query::{FieldPath, Predicate, Query, Term, Test};
+use shoal_protocol::query::{FieldPath, Predicate, Query, QueryError, Term, Test};
 
 use crate::error::Error;
 
@@ -14,6 +14,8 @@ use crate::error::Error;
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
     conditions: Vec<(String, Test)>,
+    /// The branches of each `any_of`. More than one is an error.
+    alternatives: Vec<Vec<Self>>,
 }
 
 /// The methods that add a condition, for a type with the method `test`.
@@ -74,16 +76,28 @@ impl Filter {
     /// # Errors
     /// `bad_query`, with the place and the remedy.
     pub fn from_json(json: &str) -> Result<Self, Error> {
-        let conditions = Query::parse_where(json).map_err(RequestError::from)?;
-        Ok(Self { conditions: conditions.into_iter().map(|it| (it.path.to_string(), it.test)).collect() })
+        let Query { conditions, or, .. } = Query::parse_where(json).map_err(RequestError::from)?;
+        let of = |all: Vec<Predicate>| {
+            all.into_iter().fold(Self::new(), |filter, each| filter.test(&each.path.to_string(), each.test))
+        };
+        Ok(if or.is_empty() { of(conditions) } else { of(conditions).any_of(or.into_iter().map(of)) })
     }
 
     conditions!();
+
+    /// Requires that at least one branch holds: the operator `or`. A query can have it once, with up to 32 conditions
+    /// and 100 values, and none on `__key__`.
+    #[must_use]
+    pub fn any_of(mut self, branches: impl IntoIterator<Item = Self>) -> Self {
+        self.alternatives.push(branches.into_iter().collect());
+        self
+    }
 
     /// Adds the conditions of another filter.
     #[must_use]
     pub fn and(mut self, other: Self) -> Self {
         self.conditions.extend(other.conditions);
+        self.alternatives.extend(other.alternatives);
         self
     }
 
@@ -94,11 +108,24 @@ impl Filter {
 
     /// Returns the checked query with these conditions.
     pub(super) fn query(&self, order: Option<&str>, reverse: bool) -> Result<Query, RequestError> {
-        let mut query = Query { conditions: Vec::new(), order: order.map(FieldPath::parse).transpose()?, reverse };
-        for (path, test) in &self.conditions {
-            query.conditions.push(Predicate { path: FieldPath::parse(path)?, test: test.clone() });
-        }
+        let or = match &self.alternatives[..] {
+            [] => Vec::new(),
+            [branches] if branches.is_empty() => {
+                return Err(RequestError::BadQuery { place: "where.or".into(), reason: "no branch; list some".into() });
+            }
+            [branches] if branches.iter().all(|branch| branch.alternatives.is_empty()) => {
+                branches.iter().map(Self::predicates).collect::<Result<_, _>>()?
+            }
+            _ => return Err(QueryError::second_or("where.or").into()),
+        };
+        let order = order.map(FieldPath::parse).transpose()?;
+        let query = Query { conditions: self.predicates()?, or, order, reverse, ..Query::default() };
         query.check()?;
         Ok(query)
+    }
+
+    fn predicates(&self) -> Result<Vec<Predicate>, QueryError> {
+        let all = self.conditions.iter();
+        all.map(|(path, test)| FieldPath::parse(path).map(|path| Predicate { path, test: test.clone() })).collect()
     }
 }

@@ -3,6 +3,9 @@
 //! Consistent per key, not a snapshot (docs/design/requests.md#scans). A page says whether it is `complete`;
 //! a stream says so at its end.
 
+mod aggregate;
+mod select;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
@@ -24,8 +27,10 @@ use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Value, View};
-use shoal_protocol::query::{Term, Test};
+use shoal_protocol::query::{Aggregate, FieldPath, Query, Term, Test};
 
+pub use self::aggregate::Aggregates;
+pub use self::select::{Select, SelectedRow};
 use super::engine::Call;
 use super::filter::{Filter, conditions};
 use super::operate::{decode, not_a, version_in};
@@ -46,6 +51,9 @@ pub struct Scan {
     request: client::Scan,
     filter: Filter,
     order: Option<String>,
+    /// Set only within a `Select`, whose rows are no objects.
+    select: Option<Vec<String>>,
+    aggregates: Vec<Aggregate>,
     /// Rows that are left of the caller's limit.
     limit: Option<u64>,
     deadline: Option<Duration>,
@@ -145,7 +153,18 @@ impl Scan {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, scope: ScanScope) -> Self {
         let page_rows = if scope == ScanScope::Keyspace { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
         let request = client::Scan::new(info.id, scope, page_rows);
-        Self { client, info, request, filter: Filter::new(), order: None, limit: None, deadline: None, pinned: None }
+        Self {
+            client,
+            info,
+            request,
+            filter: Filter::new(),
+            order: None,
+            select: None,
+            aggregates: Vec::new(),
+            limit: None,
+            deadline: None,
+            pinned: None,
+        }
     }
 
     /// Returns only keys with this prefix.
@@ -172,6 +191,12 @@ impl Scan {
     #[must_use]
     pub fn filter(self, filter: Filter) -> Self {
         Self { filter: self.filter.and(filter), ..self }
+    }
+
+    /// Requires that at least one branch holds; see [`Filter::any_of`].
+    #[must_use]
+    pub fn any_of(self, branches: impl IntoIterator<Item = Filter>) -> Self {
+        Self { filter: self.filter.any_of(branches), ..self }
     }
 
     /// Orders the rows by a field, and leaves out those without it.
@@ -255,32 +280,7 @@ impl Scan {
     /// Returns a stream of all rows. It ends after an error of `page`.
     #[must_use]
     pub fn rows(self) -> Rows {
-        Rows {
-            scan: self,
-            in_flight: None,
-            ready: VecDeque::new(),
-            ended: false,
-            complete: true,
-            index: None,
-            examined: 0,
-        }
-    }
-
-    /// Counts the rows, up to the `limit`.
-    ///
-    /// # Errors
-    /// See docs/errors.md.
-    pub async fn count(self) -> Result<Count, Error> {
-        let mut scan = self.keys_only().page_rows(SCAN_LIMIT_MAX);
-        let mut count = Count { rows: 0, complete: true };
-        loop {
-            let page = scan.fetch_page(true).await?;
-            count.rows += u64::from(page.count);
-            count.complete &= page.complete;
-            if !scan.advance(page.count as usize, page.cursor.map(Cursor)) {
-                return Ok(count);
-            }
-        }
+        Rows::new(self, Self::decode)
     }
 
     /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each key is read first, so
@@ -291,7 +291,7 @@ impl Scan {
     /// For others see docs/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
     /// cost, the keys after it are still deleted.
     pub async fn delete(self) -> Result<Count, Error> {
-        if self.order.is_some() || !self.filter.query(None, false)?.conditions.is_empty() {
+        if self.query()?.reads_fields() {
             return Err(Error::Config { reason: "`delete` takes a range of keys, and no conditions or order".into() });
         }
 
@@ -343,6 +343,15 @@ impl Scan {
         Self { filter: self.filter.test(path, test), ..self }
     }
 
+    fn query(&self) -> Result<Query, RequestError> {
+        if self.select.as_ref().is_some_and(Vec::is_empty) {
+            return Err(RequestError::BadQuery { place: "select".into(), reason: "name one or more fields".into() });
+        }
+        let select = self.select.iter().flatten().map(|path| FieldPath::parse(path)).collect::<Result<_, _>>()?;
+        let query = self.filter.query(self.order.as_deref(), self.request.reverse)?;
+        Ok(Query { select, aggregates: self.aggregates.clone(), ..query })
+    }
+
     /// Moves to the end of a page. Returns false if the scan is finished.
     fn advance(&mut self, rows_count: usize, cursor: Option<Cursor>) -> bool {
         self.limit = self.limit.map(|limit| limit - rows_count as u64);
@@ -352,14 +361,14 @@ impl Scan {
 
     /// Requests the next page, or with `count` only the number of its rows.
     pub(super) async fn fetch_page(&self, count: bool) -> Result<client::Page, Error> {
-        let query = self.filter.query(self.order.as_deref(), self.request.reverse)?;
+        let query = self.query()?;
         let limit = self.limit.and_then(|left| u32::try_from(left).ok()).unwrap_or(u32::MAX).min(self.request.limit);
         if limit == 0 {
             return Ok(client::Page { complete: true, ..client::Page::default() });
         }
 
         let scan = client::Scan { limit, ..self.request.clone() };
-        let is_query = !query.conditions.is_empty() || query.order.is_some();
+        let is_query = query.reads_fields();
         let request = match self.pinned.clone() {
             Some(_) if is_query => return Err(Error::Config { reason: "the scan of a backup takes no query".into() }),
             Some(pinned) => DataRequest::Backup(Box::new(BackupRequest::Scan { scan, pinned })),
@@ -405,8 +414,9 @@ impl Scan {
 }
 
 /// A stream of rows. It requests the next page when all rows of the last one were taken.
-pub struct Rows {
+pub struct Rows<R = Row> {
     scan: Scan,
+    decode: DecodeRow<R>,
     in_flight: Option<PageFuture>,
     ready: VecDeque<client::Row>,
     ended: bool,
@@ -415,9 +425,15 @@ pub struct Rows {
     examined: u64,
 }
 
+type DecodeRow<R> = fn(&Scan, client::Row) -> Option<Result<R, Error>>;
 type PageFuture = Pin<Box<dyn Future<Output = Result<Page<client::Row>, Error>> + Send>>;
 
-impl Rows {
+impl<R> Rows<R> {
+    fn new(scan: Scan, decode: DecodeRow<R>) -> Self {
+        let ready = VecDeque::new();
+        Self { scan, decode, in_flight: None, ready, ended: false, complete: true, index: None, examined: 0 }
+    }
+
     /// Returns whether every page so far was complete.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
@@ -443,20 +459,20 @@ impl Rows {
     }
 }
 
-impl fmt::Debug for Rows {
+impl<R> fmt::Debug for Rows<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Rows").field("scan", &self.scan).field("complete", &self.complete).finish_non_exhaustive()
     }
 }
 
-impl Stream for Rows {
-    type Item = Result<Row, Error>;
+impl<R> Stream for Rows<R> {
+    type Item = Result<R, Error>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
             if let Some(row) = this.ready.pop_front() {
-                let Some(row) = this.scan.decode(row) else {
+                let Some(row) = (this.decode)(&this.scan, row) else {
                     // An expired row does not count against the limit.
                     this.scan.limit = this.scan.limit.map(|left| left + 1);
                     this.ended = this.scan.request.cursor.is_none();

@@ -132,7 +132,7 @@ impl Versioned {
         condition: Condition,
     ) -> Result<Version, Error> {
         let query = filter.query(None, false)?;
-        let filter = (!query.conditions.is_empty()).then(|| query.where_json());
+        let filter = query.has_conditions().then(|| query.where_json());
         Ok(self.apply(Change::Patch { patch: value::json(patch)?, filter, condition }).await?.version)
     }
 

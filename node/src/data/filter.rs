@@ -1,4 +1,4 @@
-//! The option `--where`: one comparison such as `due<20`, or the JSON that the other clients use.
+//! The options `--where` and `--any`: one comparison such as `due<20`, or the JSON that the other clients use.
 
 use serde_json::json;
 use shoal_client::{Filter, RequestError, Term};
@@ -12,20 +12,26 @@ pub(crate) struct FilterArgs {
     /// JSON, as in '{"city":{"in":["a","b"]},"note":{"exists":false}}'. Can be repeated; all must hold.
     #[arg(long = "where", value_name = "CONDITION")]
     conditions: Vec<String>,
+    /// A branch of an `or`, written as for --where. Repeat it; at least one must hold, and so must each --where.
+    #[arg(long, value_name = "CONDITION")]
+    any: Vec<String>,
 }
 
 impl FilterArgs {
     pub(crate) const fn is_given(&self) -> bool {
-        !self.conditions.is_empty()
+        !self.conditions.is_empty() || !self.any.is_empty()
     }
 
     pub(crate) fn read(&self) -> Result<Filter, Failure> {
-        self.conditions.iter().try_fold(Filter::new(), |all, text| {
-            let wrong = |reason: &str| RequestError::BadQuery { place: text.clone(), reason: reason.into() };
-            let json = as_json(text.trim()).map_err(|reason| shoal_client::Error::from(wrong(reason)))?;
-            Ok(all.and(Filter::from_json(&json)?))
-        })
+        let all = self.conditions.iter().try_fold(Filter::new(), |all, text| parse(text).map(|one| all.and(one)))?;
+        let branches = self.any.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
+        Ok(if branches.is_empty() { all } else { all.any_of(branches) })
     }
+}
+
+fn parse(text: &str) -> Result<Filter, shoal_client::Error> {
+    let wrong = |reason: &str| RequestError::BadQuery { place: text.to_owned(), reason: reason.into() };
+    Filter::from_json(&as_json(text.trim()).map_err(wrong)?)
 }
 
 /// Returns a condition as JSON, or the remedy. Text that looks like another query language is refused, because it would
@@ -65,7 +71,7 @@ const NO_OPERATOR: &str =
     r#"expected a comparison such as 'due<20', in quotes for the shell, or JSON such as '{"due":{"exists":true}}'"#;
 const NO_SCALAR: &str =
     r#"expected one value; for several write '{"FIELD":{"in":[1,2]}}', and for a nested field a.b=1"#;
-const SEVERAL: &str = "give each condition its own --where; a text with = < or > needs double quotes";
+const SEVERAL: &str = "give each condition its own --where or --any; a text with = < or > needs double quotes";
 
 #[cfg(test)]
 mod tests {
@@ -89,7 +95,7 @@ mod tests {
     #[test]
     fn other_query_languages_are_refused_and_not_taken_for_text() {
         for text in ["due", "=1", "a=", "a=>1", "a<>1", "a~=x", "a=1 and b=2", "1<a<5", "a=[1]", "a='x'", "{a:1}"] {
-            let refused = FilterArgs { conditions: vec![text.into()] }.read().expect_err(text);
+            let refused = FilterArgs { conditions: vec![text.into()], any: Vec::new() }.read().expect_err(text);
             assert_eq!(refused.code(), "bad_query", "{text}");
         }
     }

@@ -19,7 +19,7 @@ use crate::terminal::progress;
 /// Create, list or drop secondary indexes.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Create an index of one field. Nodes build it while they serve; a keyspace can have 8.
+    /// Create an index of up to 4 fields. Nodes build it while they serve; a keyspace can have 8.
     Create(IndexArgs),
     /// List the indexes of a keyspace, with their progress and their size on all nodes.
     List {
@@ -42,9 +42,11 @@ pub(crate) struct IndexArgs {
     /// A collection with those below it, or all collections of a keyspace.
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
     scope: ScanAddress,
-    /// The field, such as `due` or `customer.city`.
-    path: FieldPath,
-    /// Name of the index: 1 to 64 of A-Z a-z 0-9 _ - . [default: from the collection and the field].
+    /// The field, such as `due` or `customer.city`. Or several, as in `done,due`: those that queries test for equality,
+    /// then the one that they sort by.
+    #[arg(value_name = "PATH[,PATH...]", value_parser = FieldPath::parse_list)]
+    paths: PathList,
+    /// Name of the index: 1 to 64 of A-Z a-z 0-9 _ - . [default: from the collection and the fields].
     #[arg(long)]
     name: Option<String>,
     /// Serve queries of the whole keyspace, instead of those of single collections.
@@ -55,12 +57,15 @@ pub(crate) struct IndexArgs {
     wait: bool,
 }
 
+/// The paths in one argument. Clap would take a plain `Vec` for several arguments.
+pub(super) type PathList = Vec<FieldPath>;
+
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     match command {
-        Command::Create(IndexArgs { scope, path, name, across, wait }) => {
+        Command::Create(IndexArgs { scope, paths, name, across, wait }) => {
             let keyspace = client.keyspace(&scope.keyspace).await?;
-            let spec = IndexSpec { collection: scope.collection.unwrap_or_default().into(), path, across };
+            let spec = IndexSpec { collection: scope.collection.unwrap_or_default().into(), paths, across };
             if spec.collection.contains(&b'*') {
                 note("note: `*` is not a wildcard here; an index of `app/user` also covers `app/user:ada`");
             }
@@ -79,9 +84,10 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 /// client makes the same names.
 fn default_name(spec: &IndexSpec) -> String {
     let across = if spec.across { "-across" } else { "" };
+    let paths = spec.paths.iter().map(ToString::to_string).collect::<Vec<_>>().join("-");
     let name = match String::from_utf8_lossy(&spec.collection) {
-        collection if collection.is_empty() => format!("{}{across}", spec.path),
-        collection => format!("{collection}-{}{across}", spec.path),
+        collection if collection.is_empty() => format!("{paths}{across}"),
+        collection => format!("{collection}-{paths}{across}"),
     };
     let valid: String =
         name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-.".contains(*c)).take(NAME_CHARS).collect();
@@ -118,14 +124,14 @@ fn print(indexes: &[IndexInfo], out: &mut Output) -> Result<(), Failure> {
         return indexes.iter().try_for_each(|info| out.document(&IndexDocument::from(info)));
     }
 
-    let mut table = vec![["NAME", "COLLECTION", "PATH", "STATE", "ENTRIES", "SIZE"].map(str::to_owned).to_vec()];
+    let mut table = vec![["NAME", "COLLECTION", "PATHS", "STATE", "ENTRIES", "SIZE"].map(str::to_owned).to_vec()];
     for info in indexes {
-        let IndexSpec { collection, path, across } = &info.index.spec;
+        let IndexSpec { collection, paths, across } = &info.index.spec;
         let collection = if collection.is_empty() { "*".to_owned() } else { encode_part(collection) };
         table.push(vec![
             info.index.name.clone(),
             collection + if *across { ", across" } else { "" },
-            path.to_string(),
+            FieldPath::join(paths),
             if info.is_ready() { "ready".to_owned() } else { format!("building, {} %", info.percent()) },
             info.entries().to_string(),
             HumanBytes(info.bytes()).to_string(),
@@ -146,16 +152,20 @@ mod tests {
     #[test]
     fn fields_with_other_letters_get_valid_and_different_names() {
         let name = |path: &str| {
-            default_name(&IndexSpec { collection: "c".into(), path: path.parse().unwrap(), across: false })
+            default_name(&IndexSpec {
+                collection: "c".into(),
+                paths: FieldPath::parse_list(path).unwrap(),
+                across: false,
+            })
         };
-        assert_eq!(name("a.b"), "c-a.b");
+        assert_eq!(name("a.b,d"), "c-a.b-d");
         assert!(name("名").is_ascii() && name("名") != name("姓"));
         assert_eq!(name(&"x".repeat(200)).len(), 64);
     }
 
     #[test]
     fn a_default_name_is_that_of_the_python_client() {
-        let spec = IndexSpec { collection: "a/b".into(), path: "名".parse().unwrap(), across: false };
+        let spec = IndexSpec { collection: "a/b".into(), paths: vec!["名".parse().unwrap()], across: false };
         assert_eq!(default_name(&spec), "ab-_35d9293c");
     }
 }

@@ -18,7 +18,7 @@ use crate::terminal::value::{json_object, source};
 
 /// Change several fields of a document at once.
 ///
-/// Readers see all of the changes or none. The conditions --where, --if-version and --fence need a consistent keyspace.
+/// Readers see all of the changes or none. The conditions --where, --any, --if-version and --fence need a consistent keyspace.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY

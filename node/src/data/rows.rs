@@ -1,13 +1,19 @@
 //! Commands that read many keys: `scan`, `find`, `count`.
 
+use std::io;
+
 use futures_util::StreamExt;
-use shoal_client::{Client, Cursor, Row, Rows, Scan, View};
+use serde_json::value::RawValue;
+use shoal_client::{
+    Aggregate, AggregateFunction, Aggregates, Client, Cursor, FieldPath, Row, Rows, Scan, SelectedRow, View,
+};
 use shoal_protocol::address::{decode_part, encode_part};
-use shoal_server::json::document::DocumentRow;
+use shoal_server::json::document::{DocumentRow, FieldsRow};
 use shoal_server::json::record;
 use shoal_server::json::reports::{Versioning, is_weak};
 
 use super::filter::FilterArgs;
+use super::index::PathList;
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural};
@@ -40,17 +46,29 @@ pub(crate) struct FindArgs {
     /// Order by this field, and leave out rows without it [default: the only field with a range condition, or the key].
     #[arg(long, value_name = "PATH")]
     order: Option<String>,
+    /// Print only these fields, as in title,customer.city.
+    #[arg(long, value_name = "PATH[,PATH...]", value_parser = FieldPath::parse_list, conflicts_with = "keys")]
+    select: Option<PathList>,
     #[command(flatten)]
     scan: ScanArgs,
 }
 
-/// Count the rows of a collection or keyspace.
+/// Count the rows of a collection or keyspace, and aggregate their fields.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CountArgs {
     #[command(flatten)]
     rows: RowsArgs,
     #[command(flatten)]
     filter: FilterArgs,
+    /// Also print the exact sum of the numbers in this field. Can be repeated.
+    #[arg(long, value_name = "PATH")]
+    sum: Vec<String>,
+    /// Also print the least value of this field. Can be repeated.
+    #[arg(long, value_name = "PATH")]
+    min: Vec<String>,
+    /// Also print the greatest value of this field. Can be repeated.
+    #[arg(long, value_name = "PATH")]
+    max: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -84,7 +102,7 @@ pub(crate) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) ->
         if out.is_json() {
             return print_records(row, view, out);
         }
-        out.line(format_args!("{}\t{}", args.name(row), plain_view(view).replace('\n', "\t")))
+        out.line(format_args!("{}\t{}", args.name(&row.collection, &row.key), plain_view(view).replace('\n', "\t")))
     };
     let (rows, _) = args.print(scan, print, out).await?;
     complete(rows.is_complete(), is_weak, out)
@@ -93,35 +111,68 @@ pub(crate) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) ->
 pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let filter = args.filter.read()?;
     let (scan, is_weak) = args.scan.rows.scan(&connect.open().await?).await?;
+    let scan = args.order.iter().fold(scan.filter(filter), Scan::order);
+    if let Some(paths) = &args.select {
+        let print = |row: &SelectedRow, out: &mut Output| -> Result<(), Failure> {
+            if out.is_json() {
+                return out.document(&FieldsRow::new(&row.collection, &row.key, &row.json).map_err(io::Error::from)?);
+            }
+            let name = args.scan.name(&row.collection, &row.key);
+            out.line(format_args!("{name}\t{}", String::from_utf8_lossy(&row.json)))
+        };
+        let mut rows = args.scan.apply(scan).select(paths.clone()).rows();
+        let is_empty = print_all(&mut rows, print, out).await?;
+        args.note_cost(&rows, is_empty);
+        return complete(rows.is_complete(), is_weak, out);
+    }
+
     let print = |row: &Row, view: &View, out: &mut Output| {
         if out.is_json() {
             let document = DocumentRow::new(&row.collection, &row.key, view, None).expiring(view, row.lifetime);
             return out.document(&document.versioned(Versioning::new(row.version, row.lease)));
         }
-        let name = args.scan.name(row);
+        let name = args.scan.name(&row.collection, &row.key);
         out.line(format_args!("{name}\t{}", plain_document(&name, view)))
     };
-    let (rows, is_empty) =
-        args.scan.print(args.order.iter().fold(scan.filter(filter), Scan::order), print, out).await?;
-
-    let how = rows.index().map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
-    note(format_args!("note: examined {} {how}", plural(rows.examined(), "row")));
-    if let Some(order) = args.order.as_ref().filter(|_| is_empty && rows.examined() > 0) {
-        note(format_args!("note: rows without the field `{order}` are left out; for descending order, use --reverse"));
-    }
+    let (rows, is_empty) = args.scan.print(scan, print, out).await?;
+    args.note_cost(&rows, is_empty);
     complete(rows.is_complete(), is_weak, out)
 }
 
 pub(crate) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let filter = args.filter.read()?;
     let (scan, is_weak) = args.rows.scan(&connect.open().await?).await?;
-    let count = scan.filter(filter).count().await?;
+    let mut aggregates = Vec::new();
+    for (function, paths) in AggregateFunction::ALL.into_iter().zip([&args.sum, &args.min, &args.max]) {
+        aggregates.extend(paths.iter().map(|path| (function, path.as_str())));
+    }
+    let Aggregates { count, values } = scan.filter(filter).aggregate(&aggregates).await?;
+
     if out.is_json() {
-        out.document(&serde_json::json!({ "rows": count.rows, "complete": count.complete && !is_weak }))?;
-    } else {
+        let (is_complete, members) = (count.complete && !is_weak, Aggregate::members_json(&values));
+        let json = format!(r#"{{"complete":{is_complete},"rows":{}{members}}}"#, count.rows);
+        out.document(&RawValue::from_string(json).map_err(io::Error::from)?)?;
+    } else if values.is_empty() {
         out.line(count.rows)?;
+    } else {
+        out.line(format_args!("count\t{}", count.rows))?;
+        for (Aggregate { function, path }, value) in &values {
+            out.line(format_args!("{function}({path})\t{value}"))?;
+        }
     }
     complete(count.complete, is_weak, out)
+}
+
+impl FindArgs {
+    fn note_cost<R>(&self, rows: &Rows<R>, is_empty: bool) {
+        let how = rows.index().map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
+        note(format_args!("note: examined {} {how}", plural(rows.examined(), "row")));
+        if let Some(order) = self.order.as_ref().filter(|_| is_empty && rows.examined() > 0) {
+            note(format_args!(
+                "note: rows without the field `{order}` are left out; for descending order, use --reverse"
+            ));
+        }
+    }
 }
 
 impl ScanArgs {
@@ -129,39 +180,53 @@ impl ScanArgs {
     /// whether it was empty.
     async fn print(
         &self,
-        mut scan: Scan,
+        scan: Scan,
         print: impl Fn(&Row, &View, &mut Output) -> Result<(), Failure>,
         out: &mut Output,
     ) -> Result<(Rows, bool), Failure> {
-        scan = if self.reverse { scan.reverse() } else { scan };
-        scan = if self.keys { scan.keys_only() } else { scan };
-        scan = self.limit.into_iter().fold(scan, Scan::limit);
-        scan = self.cursor.iter().cloned().fold(scan, Scan::cursor);
-
-        let (mut rows, mut is_empty) = (scan.rows(), true);
-        while let Some(row) = rows.next().await.transpose()? {
-            is_empty = false;
-            match &row.view {
-                Some(view) => print(&row, view, out)?,
-                None if out.is_json() => print_records(&row, &View::Absent, out)?,
-                None => out.line(self.name(&row))?,
-            }
-        }
-
-        out.flush()?;
-        if let Some(cursor) = rows.cursor() {
-            note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
-        }
+        let print = |row: &Row, out: &mut Output| match &row.view {
+            Some(view) => print(row, view, out),
+            None if out.is_json() => print_records(row, &View::Absent, out),
+            None => out.line(self.name(&row.collection, &row.key)),
+        };
+        let mut rows = self.apply(scan).rows();
+        let is_empty = print_all(&mut rows, print, out).await?;
         Ok((rows, is_empty))
     }
 
-    /// Returns the address of a row within the scope.
-    fn name(&self, row: &Row) -> String {
-        if self.rows.scope.collection.is_some() || row.collection.is_empty() {
-            return encode_part(&row.key);
-        }
-        format!("{}/{}", encode_part(&row.collection), encode_part(&row.key))
+    fn apply(&self, mut scan: Scan) -> Scan {
+        scan = if self.reverse { scan.reverse() } else { scan };
+        scan = if self.keys { scan.keys_only() } else { scan };
+        scan = self.limit.into_iter().fold(scan, Scan::limit);
+        self.cursor.iter().cloned().fold(scan, Scan::cursor)
     }
+
+    /// Returns the address of a row within the scope.
+    fn name(&self, collection: &[u8], key: &[u8]) -> String {
+        if self.rows.scope.collection.is_some() || collection.is_empty() {
+            return encode_part(key);
+        }
+        format!("{}/{}", encode_part(collection), encode_part(key))
+    }
+}
+
+/// Prints the rows, and the cursor after them. Returns whether there were none.
+async fn print_all<R>(
+    rows: &mut Rows<R>,
+    print: impl Fn(&R, &mut Output) -> Result<(), Failure>,
+    out: &mut Output,
+) -> Result<bool, Failure> {
+    let mut is_empty = true;
+    while let Some(row) = rows.next().await.transpose()? {
+        is_empty = false;
+        print(&row, out)?;
+    }
+
+    out.flush()?;
+    if let Some(cursor) = rows.cursor() {
+        note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
+    }
+    Ok(is_empty)
 }
 
 impl RowsArgs {

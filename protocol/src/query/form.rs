@@ -129,18 +129,15 @@ impl Query {
 }
 
 impl Aggregate {
-    /// Returns a count and the JSON `values` of aggregates as members of an object: `"count":2,"sum":{"price":1.5}`.
+    /// Returns aggregates with their JSON values as further members of an object: `,"sum":{"price":1.5}`.
     #[must_use]
-    pub fn members_json(aggregates: &[Self], count: u64, values: &[String]) -> String {
-        let mut members = vec![format!(r#""count":{count}"#)];
-        for function in AggregateFunction::ALL {
-            let own = aggregates.iter().zip(values).filter(|(each, _)| each.function == function);
+    pub fn members_json(values: &[(Self, String)]) -> String {
+        let member = |function: AggregateFunction| {
+            let own = values.iter().filter(|(each, _)| each.function == function);
             let own: BTreeMap<String, &String> = own.map(|(each, value)| (each.path.to_string(), value)).collect();
-            if !own.is_empty() {
-                members.push(format!(r#""{function}":{}"#, json::object(own)));
-            }
-        }
-        members.join(",")
+            if own.is_empty() { String::new() } else { format!(r#","{function}":{}"#, json::object(own)) }
+        };
+        AggregateFunction::ALL.map(member).concat()
     }
 }
 

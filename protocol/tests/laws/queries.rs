@@ -8,9 +8,13 @@ use proptest::sample::select;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use shoal_protocol::codec;
-use shoal_protocol::document::whole_write;
+use shoal_protocol::document::{Document, whole_write};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::json::compact;
 use shoal_protocol::object::{Conflict, Object, Operation, Value, merge};
-use shoal_protocol::query::{FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Term, TermKey, Test};
+use shoal_protocol::query::{
+    Aggregate, FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Term, TermKey, Test, Totals,
+};
 use shoal_protocol::time::WallTime;
 
 use super::history::{Step, config, operation, run, step};
@@ -20,6 +24,23 @@ struct Cases {
     documents: BTreeMap<String, Box<RawValue>>,
     queries: Vec<ValidCase>,
     invalid: Vec<InvalidCase>,
+    select: Vec<SelectCase>,
+    aggregates: Vec<AggregateCase>,
+}
+
+#[derive(Deserialize)]
+struct SelectCase {
+    select: Vec<FieldPath>,
+    document: Box<RawValue>,
+    fields: Box<RawValue>,
+}
+
+#[derive(Deserialize)]
+struct AggregateCase {
+    query: Box<RawValue>,
+    documents: Vec<Box<RawValue>>,
+    result: Option<Box<RawValue>>,
+    limit: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -56,6 +77,7 @@ fn each_shared_case_gives_its_keys_in_order_for_plain_values_and_documents() {
     let Cases { documents, queries, .. } = cases();
     for ValidCase { name, query, keys } in queries {
         let query = QueryForm::parse(query.get()).unwrap().query;
+        assert_eq!(QueryForm::parse(&query.to_json()).unwrap().query, query, "{name}");
         let position = |json: &RawValue| {
             let objects = [plain(json.get()), written(whole_write(json.get()).unwrap())];
             let [of_plain, of_document] = objects.map(|object| query.position(&object, Conflict::Lww, WallTime(0)));
@@ -66,6 +88,74 @@ fn each_shared_case_gives_its_keys_in_order_for_plain_values_and_documents() {
         found.sort_by(|a, b| if query.reverse { b.cmp(a) } else { a.cmp(b) });
         assert_eq!(found.into_iter().map(|(_, key)| key.clone()).collect::<Vec<_>>(), keys, "{name}");
     }
+}
+
+#[test]
+fn each_shared_case_selects_its_fields() {
+    for SelectCase { select, document, fields } in cases().select {
+        let query = Query { select, ..Query::default() };
+        for object in whole_write(document.get()).map(written).into_iter().chain([plain(document.get())]) {
+            assert_eq!(query.project(&object.encode(), Conflict::Lww, WallTime(0)), compact(fields.get()).ok());
+        }
+    }
+}
+
+/// Returns the aggregates of documents, as a client combines them from pages of this size.
+fn aggregated(query: &Query, documents: &[&str], page_rows: usize) -> Result<Vec<String>, RequestError> {
+    let mut all = Totals::default();
+    for documents in documents.chunks(page_rows) {
+        let mut page = Totals::default();
+        for json in documents {
+            page.merge(&query.aggregates, query.totals(&plain(json).encode(), Conflict::Lww, WallTime(0)));
+        }
+        let values = page.into_json(&query.aggregates)?;
+        all.merge(&query.aggregates, Totals::from_json(&values).expect("the values are scalars"));
+    }
+    all.into_json(&query.aggregates)
+}
+
+#[test]
+fn each_shared_case_gives_its_aggregates_with_pages_of_any_size() {
+    for AggregateCase { query, documents, result, limit } in cases().aggregates {
+        let query = QueryForm::parse(query.get()).unwrap().query;
+        let rows: Vec<&str> =
+            documents.iter().map(|json| json.get()).filter(|json| query.matches_json(json.as_bytes())).collect();
+        for page_rows in [1, 2, 100] {
+            let values = aggregated(&query, &rows, page_rows);
+            let Some(result) = &result else {
+                assert!(
+                    matches!(&values, Err(RequestError::Limit { limit: name, .. }) if Some(name) == limit.as_ref())
+                );
+                continue;
+            };
+            let values: Vec<_> = query.aggregates.iter().cloned().zip(values.unwrap()).collect();
+            let json = format!(r#"{{"count":{}{}}}"#, rows.len(), Aggregate::members_json(&values));
+            assert_eq!(json, compact(result.get()).unwrap());
+        }
+    }
+}
+
+#[test]
+fn a_sum_counts_one_of_two_siblings() {
+    let steps = [r#"{"a":1}"#, r#"{"a":2}"#].map(|json| {
+        let operation = Operation::AddSibling { value: Value::json(json) };
+        Step::Do { minter: 0, operation, skip: 0, forgot: false }
+    });
+    let object = run(&steps).states.remove(0);
+    let query = QueryForm::parse(r#"{"where": {"a": 1, "or": [{"a": 2}]}, "sum": "a"}"#).unwrap().query;
+    assert!(query.position(&object, Conflict::Siblings, WallTime(0)).is_some());
+
+    let sum = query.totals(&object.encode(), Conflict::Siblings, WallTime(0)).into_json(&query.aggregates).unwrap();
+    let shown = Document::of(&object.view(Conflict::Siblings, WallTime(0))).unwrap();
+    assert_eq!(format!(r#"{{"a":{}}}"#, sum[0]), shown.json);
+}
+
+#[test]
+fn the_best_index_has_the_equal_fields_and_then_the_order() {
+    let json = r#"{"where": {"at": {"gt": 1}, "a\\,b": 1, "__key__": "k", "c": {"ne": 1}, "d\\\\": 2}}"#;
+    let paths = QueryForm::parse(json).unwrap().query.index_paths();
+    assert_eq!(FieldPath::join(&paths), r"a\,b,d\\,at");
+    assert_eq!(FieldPath::parse_list(&FieldPath::join(&paths)), Ok(paths));
 }
 
 #[test]
@@ -161,6 +251,16 @@ proptest! {
     }
 
     #[test]
+    fn a_sum_is_that_of_scaled_integers(numbers in vec((any::<i64>(), 0..12_u32), 0..6), power in -60..60_i64) {
+        let texts: Vec<_> = numbers.iter().map(|(n, shift)| format!("{n}e{}", power + i64::from(*shift))).collect();
+        let sum: i128 = numbers.iter().map(|(n, shift)| i128::from(*n) * 10_i128.pow(*shift)).sum();
+        let query = QueryForm::parse(r#"{"sum": "a"}"#).unwrap().query;
+        let totals = query.totals_of_json(format!(r#"{{"a":[{}]}}"#, texts.join(",")).as_bytes());
+        let expected = number(&format!("{sum}e{power}"));
+        prop_assert_eq!(number(&totals.into_json(&query.aggregates).unwrap()[0]), expected);
+    }
+
+    #[test]
     fn ranges_hold_the_matching_terms_and_no_other_short_ones(tests in vec(comparison(), 0..3), terms in vec(term(), 8)) {
         let conditions = tests.into_iter().map(|test| Predicate { path: path("a"), test }).collect();
         let query = Query { conditions, ..Query::default() };
@@ -189,7 +289,7 @@ proptest! {
         for path in [path("f"), path("f.g")] {
             let mut needed = IndexTerms::of(&merged, &path).into_keys();
             for (conflict, reverse) in [(Conflict::Lww, false), (Conflict::Siblings, false), (Conflict::Siblings, true)] {
-                let query = Query { conditions: Vec::new(), order: Some(path.clone()), reverse };
+                let query = Query { order: Some(path.clone()), reverse, ..Query::default() };
                 needed.extend(query.position(&merged, conflict, WallTime(5)));
             }
             let listed: Vec<_> = parts.iter().flat_map(|part| IndexTerms::of(part, &path).into_keys()).collect();

@@ -7,7 +7,7 @@ use shoal_protocol::codec;
 use shoal_protocol::document::{apply_merge_patch, merge_patch, whole_write};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Conflict, Object, Operation};
-use shoal_protocol::query::{IndexTerms, Query, QueryForm, TermKey};
+use shoal_protocol::query::{IndexTerms, Query, QueryForm, TermKey, Totals};
 
 use crate::frames::message;
 use crate::objects::{apply, bound, operations};
@@ -53,6 +53,13 @@ fn find(query: &Query, object: &Object, document: &[u8]) {
     let printed = QueryForm::parse(&query.to_json()).expect("a printed query is valid").query;
     assert_eq!(printed.position(object, Conflict::Lww, NOW), position, "a printed query has another meaning");
     _ = query.matches_json(document);
+    if let Some(fields) = query.project(&object.encode(), Conflict::Lww, NOW) {
+        assert_eq!(query.project_json(&fields), fields, "a projection is not idempotent");
+    }
+    if let Ok(values) = query.totals_of_json(document).into_json(&query.aggregates) {
+        let read = Totals::from_json(&values).expect("aggregates are JSON");
+        assert_eq!(read.into_json(&query.aggregates), Ok(values));
+    }
 
     if let (Some(position), Some(path)) = (position, query.order_path()) {
         let listed = IndexTerms::of(object, path).into_keys();
@@ -62,7 +69,9 @@ fn find(query: &Query, object: &Object, document: &[u8]) {
 }
 
 const DOCUMENT: &[u8] = br#"{"a":{"b":true},"due":2.5,"tags":["bug",null,{"n":-1e3}]}"#;
-const QUERIES: [&str; 4] = [
+const QUERIES: [&str; 6] = [
+    r#"{"where":{"or":[{"due":1},{"a.b":true,"tags":"bug"}]},"select":["a","tags.n"]}"#,
+    r#"{"sum":["due","tags.n"],"min":"tags","max":"a.b"}"#,
     r#"{"where":{"a.b":true,"due":{"ge":1,"lt":9007199254740993}},"limit":20}"#,
     r#"{"where":{"tags":{"prefix":"b","ne":"ui"},"x\\.y":{"exists":false}},"reverse":true}"#,
     r#"{"where":{"tags.n":{"in":[-1000,"a",null]},"due":{"gt":-0.0,"le":1e300}},"order":"tags.n"}"#,

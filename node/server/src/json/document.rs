@@ -65,6 +65,26 @@ impl DocumentRow {
     }
 }
 
+/// The selected fields of a row: `{collection?, key, fields}`. It has no `value`, so no client takes it for a document.
+#[derive(Serialize)]
+pub struct FieldsRow<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<Name>,
+    key: Name,
+    fields: &'a RawValue,
+}
+
+impl<'a> FieldsRow<'a> {
+    /// Creates a row. `collection` is empty if the keyspace has no collections.
+    ///
+    /// # Errors
+    /// `fields` is not JSON.
+    pub fn new(collection: &Bytes, key: &Bytes, fields: &'a [u8]) -> serde_json::Result<Self> {
+        let collection = (!collection.is_empty()).then(|| Name::of(collection));
+        Ok(Self { collection, key: Name::of(key), fields: serde_json::from_slice(fields)? })
+    }
+}
+
 /// JSON that is printed as it is.
 struct JsonText(String);
 

@@ -12,16 +12,20 @@ pub(super) struct SavedIndex {
     name: String,
     /// Percent-encoded; empty for all collections.
     collection: String,
-    /// Older backups do not escape commas.
-    path: String,
+    #[serde(default)]
+    paths: Vec<String>,
+    /// Older backups have this in place of `paths`, and the oldest do not escape its commas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    path: Option<String>,
     across: bool,
 }
 
 /// Returns the indexes of a keyspace; none if it was just dropped.
 pub(super) async fn read(client: &Client, keyspace: &KeyspaceName) -> Result<Vec<SavedIndex>, Failure> {
     let saved = |info: IndexInfo| {
-        let IndexSpec { collection, path, across } = info.index.spec;
-        SavedIndex { name: info.index.name, collection: encode_part(&collection), path: path.to_string(), across }
+        let IndexSpec { collection, paths, across } = info.index.spec;
+        let paths = paths.iter().map(ToString::to_string).collect();
+        SavedIndex { name: info.index.name, collection: encode_part(&collection), paths, path: None, across }
     };
     match async { client.keyspace(keyspace.as_str()).await?.indexes().await }.await {
         Err(error) if error.code() == "unknown_keyspace" => Ok(Vec::new()),
@@ -31,15 +35,20 @@ pub(super) async fn read(client: &Client, keyspace: &KeyspaceName) -> Result<Vec
 
 /// Creates indexes. Those that the keyspace has already take precedence.
 pub(super) async fn restore(indexes: &[SavedIndex], keyspace: &Keyspace) -> Result<(), Failure> {
-    for SavedIndex { name, collection, path, across } in indexes {
-        let Ok(parsed) = FieldPath::parse(path).or_else(|_| FieldPath::parse(&path.replace(',', r"\,"))) else {
-            note(format_args!("warning: the index {name} was not restored: `{path}` is not a valid path"));
-            continue;
+    let parse = |path: &String| FieldPath::parse(path).or_else(|_| FieldPath::parse(&path.replace(',', r"\,")));
+    for SavedIndex { name, collection, paths, path, across } in indexes {
+        let paths: Vec<FieldPath> = match paths.iter().chain(path).map(parse).collect::<Result<_, _>>() {
+            Ok(paths) => paths,
+            Err(error) => {
+                note(format_args!("warning: the index {name} was not restored: `{}` is not a valid path", error.place));
+                continue;
+            }
         };
-        let spec = IndexSpec { collection: decode_part(collection).into(), path: parsed, across: *across };
+        let fields = FieldPath::join(&paths);
+        let spec = IndexSpec { collection: decode_part(collection).into(), paths, across: *across };
         match keyspace.create_index(name, spec).await {
             Err(error) if matches!(error.code(), "bad_request" | "limit") => {
-                note(format_args!("warning: the index {name} of `{path}` was not restored: {error}"));
+                note(format_args!("warning: the index {name} of `{fields}` was not restored: {error}"));
             }
             created => drop(created?),
         }

@@ -1,6 +1,6 @@
 //! The secondary indexes of a keyspace, under `/v1/keyspaces/NAME/indexes`.
 //!
-//! Shape: a definition is `{"path", "collection"?, "across"?}`. Responses are `IndexDocument`s.
+//! Shape: a definition is `{"paths", "collection"?, "across"?}`. Responses are `IndexDocument`s.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -20,7 +20,7 @@ use crate::json::reports::IndexDocument;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct IndexDefinition {
-    path: String,
+    paths: Vec<String>,
     collection: Option<Name>,
     #[serde(default)]
     across: bool,
@@ -43,11 +43,11 @@ pub(super) async fn show(caller: HttpCaller, Path(at): Path<IndexAddress>) -> Re
 }
 
 pub(super) async fn create(caller: HttpCaller, Path(at): Path<IndexAddress>, body: Bytes) -> Result<Response, Problem> {
-    let IndexDefinition { path, collection, across } =
-        keyspaces::settings(&body, r#"an index, such as {"collection": "todos", "path": "due"}"#)?;
+    let IndexDefinition { paths, collection, across } =
+        keyspaces::settings(&body, r#"an index, such as {"collection": "todos", "paths": ["done", "due"]}"#)?;
     let spec = IndexSpec {
         collection: collection.map(Name::into_bytes).transpose().map_err(Problem::request)?.unwrap_or_default(),
-        path: FieldPath::parse(&path).map_err(RequestError::from)?,
+        paths: paths.iter().map(|path| FieldPath::parse(path)).collect::<Result<_, _>>().map_err(RequestError::from)?,
         across,
     };
     Ok((CREATED, at.after(&caller, IndexRequest::Create { name: at.index.clone(), spec }).await?).into_response())

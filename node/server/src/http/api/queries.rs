@@ -1,6 +1,6 @@
 //! Queries: `POST /v1/query/KEYSPACE[/COLLECTION]` with a `QueryForm` as its body.
 //!
-//! Shape: a page is `{"rows" | "count", "cursor"?, "complete", "index", "examined"}`.
+//! Shape: a page is `{"rows" | "count", "cursor"?, "complete", "index", "examined"}`. Aggregates follow the count.
 //! Source: docs/formats/http.md#documents-and-queries.
 
 use axum::body::Bytes;
@@ -8,13 +8,14 @@ use axum::http::Uri;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use shoal_protocol::client::{Cursor, DataRequest, Find, SCAN_LIMIT_MAX, Scan, ScanScope};
+use shoal_protocol::client::{Cursor, DataRequest, Find, Row, SCAN_LIMIT_MAX, Scan, ScanScope};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::query::QueryForm;
+use shoal_protocol::query::{Aggregate, QueryForm};
 
 use super::listing::{self, ROWS_COUNT};
 use super::parameters::{self, QueryParameters, Representation};
 use super::{HttpCaller, JSON, Problem};
+use crate::json::document::FieldsRow;
 
 /// Responds with one page of a query.
 pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
@@ -37,15 +38,30 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         values: !count,
         r,
     };
+    let (aggregates, is_whole) = (query.aggregates.clone(), query.select.is_empty());
     let request = DataRequest::Find(Box::new(Find { scan, query, count }));
     let page = listing::page(&caller, &info, r, timeout_ms, request).await?;
 
     let rest =
         format!(r#"{},"index":{},"examined":{}"#, listing::continuation(&page), json!(page.index), page.examined);
-    if count {
-        return Ok(([(CONTENT_TYPE, JSON)], format!(r#"{{"count":{},{rest}}}"#, page.count)).into_response());
-    }
-    listing::respond(&caller, info.spec, Representation::Document, page.rows, &rest).await
+    let text = if count {
+        let values: Vec<_> = aggregates.into_iter().zip(page.aggregates).collect();
+        format!(r#"{{"count":{}{},{rest}}}"#, page.count, Aggregate::members_json(&values))
+    } else if is_whole {
+        return listing::respond(&caller, info.spec, Representation::Document, page.rows, &rest).await;
+    } else {
+        let (bytes, rows) = (page.rows.iter().map(listing::row_bytes).sum(), page.rows);
+        let rows = caller.beside(bytes, move || selected_json(&rows).map_err(Problem::damaged)).await??;
+        caller.held.count_text(rows.len())?;
+        format!(r#"{{"rows":{rows},{rest}}}"#)
+    };
+    Ok(([(CONTENT_TYPE, JSON)], text).into_response())
+}
+
+/// Writes the rows of a `select`, whose fields the coordinator has already turned into JSON.
+fn selected_json(rows: &[Row]) -> serde_json::Result<String> {
+    let rows = rows.iter().map(|row| FieldsRow::new(&row.collection, &row.key, &row.object));
+    serde_json::to_string(&rows.collect::<Result<Vec<_>, _>>()?)
 }
 
 /// Reads the body. An empty one asks for all rows.

@@ -9,7 +9,7 @@ use crate::json::record::Name;
 #[derive(Serialize)]
 pub struct IndexDocument {
     name: String,
-    path: String,
+    paths: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     collection: Option<Name>,
     across: bool,
@@ -21,10 +21,10 @@ pub struct IndexDocument {
 
 impl From<&IndexInfo> for IndexDocument {
     fn from(info: &IndexInfo) -> Self {
-        let IndexSpec { collection, path, across } = &info.index.spec;
+        let IndexSpec { collection, paths, across } = &info.index.spec;
         Self {
             name: info.index.name.clone(),
-            path: path.to_string(),
+            paths: paths.iter().map(ToString::to_string).collect(),
             collection: (!collection.is_empty()).then(|| Name::of(collection)),
             across: *across,
             ready: info.is_ready(),

@@ -162,6 +162,11 @@ def queries(shoal):
         found = [row["key"] for page in pages(scope, where={"due": {"lt": 0}}, limit=2) for row in page["rows"]]
         expect(found, ["d", "c", "b"])
         expect(sum(page["count"] for page in pages(scope, where={"due": {"ne": 0}}, to="d", count=True)), 2)
+        either = {"or": [{"due": -1}, {"due": {"lt": -2}}]}
+        rows = [row for page in pages(scope, where=either, select=["due", "none"]) for row in page["rows"]]
+        expect([(row["fields"], "context" in row) for row in rows], [({"due": -1}, False), ({"due": -3}, False)])
+        totals = list(pages(scope, where=either, sum="due", min=["none"], limit=1))
+        expect((sum(page["sum"]["due"] for page in totals), totals[0]["min"]), (-4, {"none": None}))
     rows = succeed(shoal, "GET", "/v1/data/app/todos/?from=b&to=d&reverse=true&as=document")["rows"]
     expect([(row["key"], row["value"]) for row in rows], [("c", {"due": -2}), ("b", {"due": -1})])
     for query, place in [({"where": {"due": {"lte": 1}}}, "where.due.lte"), ({"limit": 10_001}, "limit"), ({"cursor": "?"}, "cursor")]:
@@ -169,8 +174,9 @@ def queries(shoal):
 
     # A query uses an index once it is built.
     index = "/v1/keyspaces/app/indexes/due"
+    expect([shoal.call("PUT", index, {"paths": paths})[0] for paths in ([], ["a", "a"], list("abcde"))], [400] * 3)
     for _ in range(2):
-        succeed(shoal, "PUT", index, {"collection": "todos", "path": "due"})
+        succeed(shoal, "PUT", index, {"collection": "todos", "paths": ["due"]})
     deadline = time.monotonic() + 300
     while not succeed(shoal, "GET", index)["ready"] or next(pages("app/todos", order="due"))["index"] != "due":
         assert time.monotonic() < deadline, "the index is not used"

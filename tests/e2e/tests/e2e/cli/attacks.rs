@@ -61,7 +61,7 @@ pub(super) fn send_request(servers: &Servers, method: &str, path: &str, token: O
     let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let body = match (method, path) {
         ("PUT", "/v1/keyspaces/app") => r#"{"conflict":"lww"}"#,
-        ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"path":"due"}"#,
+        ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"paths":["due"]}"#,
         ("PATCH", "/v1/quotas") => r#"{"scope":"app","limit_bytes":null}"#,
         ("POST", "/v1/groups") => r#"{"kind":"project"}"#,
         ("PATCH", _) if path.starts_with("/v1/groups/") => r#"{"public":true}"#,

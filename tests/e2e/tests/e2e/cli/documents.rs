@@ -41,10 +41,19 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
     assert_eq!(ok("scan docs --from 2 --to 4 --reverse --keys"), "todos/3\ntodos/2\n");
     run(&dev, "find docs/todos --where due=>1").fails("bad_query", 2);
 
+    let either = "docs/todos --where done=false --any due=10 --any tags=a";
+    assert_eq!(ok(&format!("find {either} --select price,id")), "2\t{\"id\":2}\n4\t{\"price\":1.50}\n");
+    assert_eq!(ok(&format!("count {either} --sum due --max price")), "count\t2\nsum(due)\t25\nmax(price)\t1.5\n");
+    let totals: Value = serde_json::from_str(&ok("count docs --min due --json")).unwrap();
+    assert_eq!(totals, json!({ "rows": 4, "min": { "due": 10 }, "complete": true }));
+    assert!(ok("index create docs/todos done,due --wait").contains("todos-done-due"));
+    ok("index drop docs todos-done-due");
+
     ok(r#"put core/orders/1 {"state":"open"} --document"#);
     let pay = r#"patch core/orders/1 {"state":"paid"} --where state=open"#;
     ok(pay);
     run(&dev, pay).fails("unmatched", 5);
+    run(&dev, "patch core/orders/1 {} --any state=open --any state=new").fails("unmatched", 5);
     run(&dev, &pay.replace("core", "docs")).fails("usage", 2);
 
     for line in ok("bench --keyspace docs --mix json,patch,find --keys 4 --count 4 --rounds 1 --json").lines() {
