@@ -50,7 +50,7 @@ class Description:
         schema = self.resolve(schema)
         if "type" in schema:
             types = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
-            if type(value) not in [TYPES[name] for name in types]:
+            if type(value) not in [TYPES[name] for name in types] and not (type(value) is int and "number" in types):
                 return f"{at} is no {types}"
         if "enum" in schema and value not in schema["enum"]:
             return f"{at} is not one of its values"
