@@ -71,7 +71,7 @@ enum Command {
     Scan(data::rows::ScanArgs),
     /// Print the documents and JSON values whose fields meet conditions.
     Find(data::rows::FindArgs),
-    /// Count the rows of a collection or keyspace.
+    /// Count the rows of a collection or keyspace, and aggregate their fields.
     Count(data::rows::CountArgs),
     /// Create, list or drop secondary indexes.
     #[command(subcommand)]
