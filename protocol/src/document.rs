@@ -7,6 +7,7 @@
 
 mod parts;
 mod plain;
+mod writing;
 
 use std::collections::BTreeMap;
 

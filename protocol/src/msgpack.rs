@@ -153,6 +153,7 @@ pub(crate) fn write_map(out: &mut impl BufMut, count: usize) {
 }
 
 /// Reads canonical values from a slice.
+#[derive(Clone)]
 pub(crate) struct Reader<'a> {
     input: &'a [u8],
     at: usize,
@@ -296,6 +297,41 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Skips `count` values of an object with everything in them. Checks neither their form nor their texts.
+    pub(crate) fn skip(&mut self, mut count: usize) -> Result<(), DecodeError> {
+        while count > 0 {
+            let (bytes, items) = match self.byte()? {
+                0x00..=0x7f | 0xe0..=0xff | NIL => (0, 0),
+                first @ 0x80..=0x8f => (0, 2 * usize::from(first & 0x0f)),
+                first @ 0x90..=0x9f => (0, usize::from(first & 0x0f)),
+                first @ 0xa0..=0xbf => (usize::from(first & 0x1f), 0),
+                first @ 0xcc..=0xd3 => (1_usize << (first & 3), 0),
+                0xc4 | 0xd9 => (self.raw_length::<1>()?, 0),
+                0xc5 | 0xda => (self.raw_length::<2>()?, 0),
+                0xc6 | 0xdb => (self.raw_length::<4>()?, 0),
+                0xdc => (0, self.raw_length::<2>()?),
+                0xdd => (0, self.raw_length::<4>()?),
+                0xde => (0, 2 * self.raw_length::<2>()?),
+                0xdf => (0, self.raw_length::<4>()?.saturating_mul(2)),
+                _ => return Err(DecodeError::expected("a canonical value")),
+            };
+            self.take(bytes)?;
+            count = (count - 1).saturating_add(items);
+        }
+        Ok(())
+    }
+
+    fn raw_length<const N: usize>(&mut self) -> Result<usize, DecodeError> {
+        Ok(self.fixed::<N>()?.into_iter().fold(0_usize, |length, byte| (length << 8) | usize::from(byte)))
+    }
+
+    /// Skips these bytes if they come next, and returns whether they did.
+    pub(crate) fn skip_prefix<const N: usize>(&mut self, prefix: [u8; N]) -> bool {
+        let is_next = self.input.get(self.at..).is_some_and(|rest| rest.first_chunk::<N>() == Some(&prefix));
+        self.at += if is_next { N } else { 0 };
+        is_next
+    }
+
     /// Reads the length of an array. It is at most the number of remaining bytes, because every item takes at
     /// least one.
     pub(crate) fn array(&mut self) -> Result<usize, DecodeError> {
@@ -422,6 +458,25 @@ mod tests {
         }
         for long in [&[0xd0, 0xe0][..], &[0xd1, 0xff, 0x80], &[0xd0, 0x05], &[0xcc, 0x05]] {
             assert_eq!(Reader::new(long).int(), Err(SHORTEST));
+        }
+    }
+
+    #[test]
+    fn skipping_ends_with_the_value_in_each_form() {
+        for count in [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536] {
+            let mut out = Vec::new();
+            write_str(&mut out, &"x".repeat(count));
+            write_bin(&mut out, &vec![0xc1; count]);
+            write_array(&mut out, count);
+            out.resize(out.len() + count, NIL);
+            write_map(&mut out, count);
+            for number in 0..count {
+                write_uint(&mut out, 1_u64 << (number % 64));
+                write_int(&mut out, i64::MIN >> (number % 64));
+            }
+            let mut reader = Reader::new(&out);
+            assert_eq!((reader.skip(4), reader.finish()), (Ok(()), Ok(())));
+            assert_eq!(Reader::new(&out[..out.len() - 1]).skip(4), Err(DecodeError::Truncated));
         }
     }
 

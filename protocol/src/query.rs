@@ -7,6 +7,7 @@
 //! work is linear in the size of the object, for each path.
 
 mod aggregate;
+mod encoded;
 mod field;
 mod form;
 mod number;

@@ -15,4 +15,5 @@ mod laws {
     mod numbered;
     mod queries;
     mod removing;
+    mod skimming;
 }

@@ -26,7 +26,7 @@ use shoal_protocol::client::{
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Value, View};
+use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Skim, Value, View};
 use shoal_protocol::query::{Aggregate, FieldPath, Query, Term, Test};
 
 pub use self::aggregate::Aggregates;
@@ -404,11 +404,11 @@ impl Scan {
     }
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
-        let object = self.request.values.then(|| decode(&row.object)).transpose()?;
-        let (conflict, wall) = (self.info.spec.conflict(), self.client.time());
-        let view = object.as_ref().map(|object| object.view(conflict, wall));
-        let lifetime = object.as_ref().and_then(|object| object.document_lifetime(conflict, wall));
-        let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
+        let skim = self.request.values.then(|| Skim::of(&row.object, self.info.spec.conflict(), self.client.time()));
+        let skim = skim.transpose().map_err(|error| Error::Protocol { reason: error.to_string() })?;
+        let (lifetime, view) = skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
+        let has_version = view.is_some() && self.info.spec.kind.has_versions();
+        let (version, lease) = if has_version { version_in(&self.info, &decode(&row.object)?) } else { (None, None) };
         Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease, lifetime })
     }
 }

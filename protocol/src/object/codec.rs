@@ -7,6 +7,7 @@
 //! `decode(bytes)?.encode() == bytes`.
 
 mod overwriting;
+pub(super) mod skim;
 mod writer;
 
 use std::collections::BinaryHeap;
@@ -134,7 +135,7 @@ impl Object {
     /// # Errors
     /// The input does not begin like an object.
     pub fn context_in(input: &[u8]) -> Result<Context, DecodeError> {
-        Self::read_head(&mut Reader::new(input))
+        Self::read_head(&mut Reader::new(input)).map(|(_, context)| context)
     }
 
     /// Returns the bytes of the actors, the ranges and the floor, if these are also the parts of the encoded context: if every actor
@@ -156,11 +157,11 @@ impl Object {
     }
 
     /// Reads everything before the body. Skips the checks that `decode` has made when the bytes were accepted.
-    pub(crate) fn read_head(reader: &mut Reader<'_>) -> Result<Context, DecodeError> {
-        let version = reader.byte()?;
-        let _parts = reader.array()?;
+    fn read_head(reader: &mut Reader<'_>) -> Result<(ActorTable, Context), DecodeError> {
+        let (version, _parts) = (reader.byte()?, reader.array()?);
         let actors = ActorTable::read(reader)?;
-        Context::read(reader, &actors, version == VERSION_WITH_FLOOR)
+        let context = Context::read(reader, &actors, version == VERSION_WITH_FLOOR)?;
+        Ok((actors, context))
     }
 
     fn read(mut reader: Reader<'_>, allowed: Allowed) -> Result<Self, DecodeError> {
@@ -186,10 +187,7 @@ impl Object {
         let BodyReader { reader, actors, context, live, left: _ } = input;
         reader.finish()?;
 
-        // Sorting with a heap needs a tenth of the code of `sort`, and browsers have to load this code.
-        if !BinaryHeap::from(live).into_sorted_vec().is_sorted_by(|a, b| a < b) {
-            return Err(DecodeError::not_canonical("each live dot is at one place only"));
-        }
+        check_distinct(live)?;
 
         // Every actor of the table must be used by the context, by a counter, or by a dot below the floor.
         let mut uncovered = actors.iter().filter(|actor| context.max(*actor) == 0).peekable();
@@ -386,12 +384,7 @@ impl BodyReader<'_> {
             let other = content_type.ok().filter(|content_type| matches!(content_type, ContentType::Other(_)));
             return other.ok_or(DecodeError::not_canonical("a known content type is a number"));
         }
-        match self.reader.uint()? {
-            0 => Ok(ContentType::Json),
-            1 => Ok(ContentType::Bytes),
-            2 => Ok(ContentType::MessagePack),
-            _ => Err(DecodeError::expected("a content type")),
-        }
+        known_content_type(self.reader.uint()?)
     }
 
     fn counter(&mut self) -> Result<Counter, DecodeError> {
@@ -434,6 +427,21 @@ impl BodyReader<'_> {
         spend(&mut self.left.dots, 1)?;
         self.live.push(dot);
         Ok(dot)
+    }
+}
+
+fn check_distinct(live: Vec<Dot>) -> Result<(), DecodeError> {
+    // Sorting with a heap needs a tenth of the code of `sort`, and browsers have to load this code.
+    let is_distinct = BinaryHeap::from(live).into_sorted_vec().is_sorted_by(|a, b| a < b);
+    if is_distinct { Ok(()) } else { Err(DecodeError::not_canonical("each live dot is at one place only")) }
+}
+
+fn known_content_type(number: u64) -> Result<ContentType, DecodeError> {
+    match number {
+        0 => Ok(ContentType::Json),
+        1 => Ok(ContentType::Bytes),
+        2 => Ok(ContentType::MessagePack),
+        _ => Err(DecodeError::expected("a content type")),
     }
 }
 

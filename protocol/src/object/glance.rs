@@ -20,7 +20,7 @@ impl Object {
     /// The bytes are not an object. Only the part that is read is checked.
     pub fn is_absent_in(input: &[u8], conflict: Conflict, wall: WallTime) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(input);
-        Self::read_head(&mut reader)?;
+        Self::skip_head(&mut reader)?;
         let shows = Glance { reader, conflict, wall }.shows_content(0);
         shows.map(|shows| !shows).or_else(|_| Ok(Self::decode(input)?.is_absent(conflict, wall)))
     }

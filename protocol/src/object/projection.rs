@@ -90,7 +90,7 @@ impl Object {
     }
 }
 
-fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> Vec<View> {
+pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> Vec<View> {
     let mut entries: Vec<&Entry> = shown_entries(body, conflict, wall).collect();
     let has_base = |is_base: fn(&Value) -> bool| is_field && entries.iter().any(|entry| is_base(&entry.value));
     let cutoff = if is_field { body.cutoff(conflict, wall) } else { WallTime(0) };

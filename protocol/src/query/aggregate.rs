@@ -10,7 +10,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::field::TermSource;
-use super::select::shown_json;
 use super::{FieldPath, Number, OPERAND_BYTES_MAX, Query, Term};
 use crate::error::RequestError;
 use crate::object::Conflict;
@@ -54,7 +53,7 @@ impl Query {
         if self.aggregates.is_empty() {
             return Totals::default();
         }
-        shown_json(object, conflict, wall).map(|json| self.totals_of_json(json.as_bytes())).unwrap_or_default()
+        self.shown_json(object, conflict, wall).map(|json| self.totals_of_json(json.as_bytes())).unwrap_or_default()
     }
 
     /// Does the same for the JSON of a document.

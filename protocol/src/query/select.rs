@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{FieldPath, Query};
-use crate::document::Document;
 use crate::json;
-use crate::object::{Conflict, Object};
+use crate::object::Conflict;
 use crate::time::WallTime;
 
 impl Query {
@@ -19,7 +18,7 @@ impl Query {
     /// is absent or invalid. Conditions are not checked.
     #[must_use]
     pub fn project(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Option<String> {
-        shown_json(object, conflict, wall).map(|json| self.project_json(&json))
+        self.shown_json(object, conflict, wall).map(|json| self.project_json(&json))
     }
 
     /// Does the same for the JSON of a document, without white space around it. A scalar gives `{}`.
@@ -28,11 +27,6 @@ impl Query {
         let paths: Vec<&[String]> = self.select.iter().map(FieldPath::fields).collect();
         project(json, &paths).unwrap_or_else(|| "{}".to_owned())
     }
-}
-
-/// Returns an encoded object as a read shows it.
-pub(super) fn shown_json(object: &Bytes, conflict: Conflict, wall: WallTime) -> Option<String> {
-    Document::of(&Object::decode_shared(object).ok()?.view(conflict, wall)).map(|document| document.json)
 }
 
 /// Returns what the paths select of a value; `None` if they lead into a scalar.

@@ -9,7 +9,7 @@ use super::history::{config, history_and_parts};
 
 /// A change to valid bytes.
 #[derive(Clone, Debug)]
-enum Damage {
+pub(crate) enum Damage {
     Set { at: prop::sample::Index, to: u8 },
     Insert { at: prop::sample::Index, byte: u8 },
     Remove { at: prop::sample::Index },
@@ -17,7 +17,7 @@ enum Damage {
     Double { at: prop::sample::Index, count: usize },
 }
 
-fn damage() -> impl Strategy<Value = Damage> {
+pub(crate) fn damage() -> impl Strategy<Value = Damage> {
     let at = any::<prop::sample::Index>;
     prop_oneof![
         4 => (at(), any::<u8>()).prop_map(|(at, to)| Damage::Set { at, to }),
@@ -29,7 +29,7 @@ fn damage() -> impl Strategy<Value = Damage> {
     ]
 }
 
-fn damaged(bytes: &[u8], damages: &[Damage]) -> Vec<u8> {
+pub(crate) fn damaged(bytes: &[u8], damages: &[Damage]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for damage in damages {
         if bytes.is_empty() {

@@ -7,7 +7,7 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::document::{Document, merge_patch, whole_write};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{
-    Conflict, Element, Limits, Mint, Object, Operation, Value, Versioned, bind, merge, validate,
+    Conflict, Element, Limits, Mint, Object, Operation, Skim, Value, Versioned, bind, merge, validate,
 };
 use shoal_protocol::time::Day;
 
@@ -15,6 +15,8 @@ use crate::{NOW, joined, parts};
 
 pub fn check(input: &[u8]) -> bool {
     let [stored, sent] = parts(input)[..] else { return false };
+    _ = Object::has_siblings_in(stored);
+    _ = Skim::of(&Bytes::copy_from_slice(stored), Conflict::Siblings, NOW).map(|skim| Document::of_skim(&skim));
     let Ok(object) = Object::decode(stored) else { return false };
     let Ok(delta) = Object::decode_delta(&Bytes::copy_from_slice(sent)) else { return false };
     assert_eq!(object.encode(), stored, "an object has two encodings");
@@ -56,7 +58,11 @@ pub(crate) fn apply(object: &Object, delta: &Object) -> Object {
 
     for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
         assert_eq!(Object::is_absent_in(&stored, conflict, NOW), Ok(merged.is_absent(conflict, NOW)));
-        if let Some(document) = Document::of(&merged.view(conflict, NOW)) {
+        let (skim, view) = (Skim::of(&stored, conflict, NOW).expect("the bytes decode"), merged.view(conflict, NOW));
+        let document = Document::of(&view);
+        assert_eq!(Document::of_skim(&skim), document);
+        assert_eq!(skim.into_view(), view);
+        if let Some(document) = document {
             serde_json::from_str::<serde::de::IgnoredAny>(&document.json).expect("a document is JSON");
         }
     }

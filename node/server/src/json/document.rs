@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use shoal_client::lifetime::Lifetime;
 use shoal_protocol::document::Document;
-use shoal_protocol::object::{DocumentLifetime, View};
+use shoal_protocol::object::{DocumentLifetime, Skim, View};
 
 use super::record::Name;
 use super::reports::Versioning;
@@ -36,7 +36,16 @@ pub struct DocumentRow {
 impl DocumentRow {
     /// Creates a row. `collection` is empty if the keyspace has no collections. An absent view gives no `value`.
     pub fn new(collection: &Bytes, key: &Bytes, view: &View, context: Option<String>) -> Self {
-        let document = Document::of(view);
+        Self::of_document(collection, key, Document::of(view), context)
+    }
+
+    /// Creates a row with its lifetime from an encoded object.
+    pub fn of_skim(collection: &Bytes, key: &Bytes, skim: Skim<'_>, context: Option<String>) -> Self {
+        let (row, lifetime) = (Self::of_document(collection, key, Document::of_skim(&skim), context), skim.lifetime);
+        if skim.has_expiry() { row.expiring(&skim.into_view(), lifetime) } else { row }
+    }
+
+    fn of_document(collection: &Bytes, key: &Bytes, document: Option<Document>, context: Option<String>) -> Self {
         Self {
             collection: (!collection.is_empty()).then(|| Name::of(collection)),
             key: Name::of(key),

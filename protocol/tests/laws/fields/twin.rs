@@ -9,6 +9,8 @@ use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_testkit::fields::{History, Json, Mode};
 
+use crate::laws::skimming::check_skim;
+
 /// A replica, a copy or a delta.
 #[derive(Clone)]
 pub(super) struct Twin {
@@ -44,7 +46,7 @@ impl Twin {
         let bytes = self.object.encode();
         prop_assert_eq!(Object::is_absent_in(&bytes, conflict, now), Ok(self.object.is_absent(conflict, now)));
         prop_assert_eq!(&Object::decode(&bytes)?, &self.object);
-        Ok(())
+        check_skim(&bytes, &self.object, conflict, now)
     }
 
     pub(super) fn check(&self, conflict: Conflict, now: WallTime) -> Result<(), TestCaseError> {

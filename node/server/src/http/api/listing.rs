@@ -10,7 +10,7 @@ use shoal_protocol::address::{KeyspaceName, decode_part};
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row, Scan, ScanScope,
 };
-use shoal_protocol::object::{Object, View};
+use shoal_protocol::object::{Object, Skim, View};
 use shoal_protocol::time::WallTime;
 
 use super::accept::prefers_events;
@@ -105,9 +105,11 @@ pub(super) async fn respond(
         let now = caller.now();
         let write = move || records_of(spec, representation, now, &rows);
         let records = caller.beside(bytes, write).await??;
-        caller.held.count_text(text.len() + records.iter().map(String::len).sum::<usize>())?;
+        let records_bytes = records.iter().map(String::len).sum::<usize>();
+        caller.held.count_text(text.len() + records_bytes)?;
         // Copying a large record takes more than a client's quantum.
         step().await;
+        text.reserve(records_bytes + records.len() + rest.len() + "],}".len());
         for record in records {
             text.extend([std::mem::replace(&mut separator, ","), &record]);
         }
@@ -161,31 +163,39 @@ pub(super) fn record_of(
     now: WallTime,
     row: &Row,
 ) -> Result<Option<String>, Problem> {
-    let object = (!row.object.is_empty()).then(|| Object::decode_shared(&row.object));
-    let object = object.transpose().map_err(Problem::damaged)?;
-    let view = object.as_ref().map_or(View::Absent, |object| object.view(spec.conflict(), now));
-    if view == View::Absent && object.is_some() {
+    let skim = (!row.object.is_empty()).then(|| Skim::of(&row.object, spec.conflict(), now));
+    let skim = skim.transpose().map_err(Problem::damaged)?;
+    if skim.as_ref().is_some_and(Skim::is_absent) {
         return Ok(None);
     }
 
-    let versioning = object.as_ref().filter(|_| spec.kind.has_versions()).map(Versioning::of).unwrap_or_default();
+    let versioning = if skim.is_some() && spec.kind.has_versions() {
+        Versioning::of(&Object::decode_shared(&row.object).map_err(Problem::damaged)?)
+    } else {
+        Versioning::default()
+    };
     let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
-    let lifetime = object.and_then(|object| object.document_lifetime(spec.conflict(), now));
-    let text = match representation {
-        Representation::Record => {
+    let mut text = Vec::with_capacity(row_bytes(row) + MEMBERS_BYTES);
+    let written = match (representation, skim) {
+        (Representation::Document, Some(skim)) => serde_json::to_writer(
+            &mut text,
+            &DocumentRow::of_skim(collection, key, skim, context).versioned(versioning),
+        ),
+        // A key alone has the same JSON in both representations.
+        (Representation::Document | Representation::Record, skim) => {
+            let (lifetime, view) = skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
             let record = Whole::new(collection, key, &view, context).expiring(&view, lifetime);
-            serde_json::to_string(&record.versioned(versioning))
-        }
-        Representation::Document => {
-            let document = DocumentRow::new(collection, key, &view, context).expiring(&view, lifetime);
-            serde_json::to_string(&document.versioned(versioning))
+            serde_json::to_writer(&mut text, &record.versioned(versioning))
         }
     };
-    text.map(Some).map_err(Problem::damaged)
+    written.map_err(Problem::damaged)?;
+    String::from_utf8(text).map(Some).map_err(Problem::damaged)
 }
 
 /// Rows of a page, if the request sets no limit.
 pub(super) const ROWS_COUNT: u32 = 100;
+/// Bytes that a usual context and the names of the members add to the JSON of a row.
+const MEMBERS_BYTES: usize = 128;
 /// Bytes of rows after which a piece of a page ends. Nested maps of this size take about 20 ms.
 const PIECE_BYTES: usize = 32 << 10;
 
