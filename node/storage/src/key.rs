@@ -162,7 +162,7 @@ impl RowRange {
     /// Returns whether a key within the bounds passes the filter.
     #[must_use]
     pub fn accepts(&self, key: &RowKey) -> bool {
-        self.key_prefix.is_empty() || key.place().key.starts_with(&self.key_prefix)
+        self.key_prefix.is_empty() || key.names().1.starts_with(&self.key_prefix)
     }
 
     /// Returns the bounds for a map ordered by `RowKey`.

@@ -67,7 +67,8 @@ impl Scan {
     /// Returns whether a key meets `prefix`, `from` and `to`.
     #[must_use]
     pub fn selects(&self, key: &[u8]) -> bool {
-        key.starts_with(&self.prefix)
+        // On some processors, `memcmp` is slow at the dangling address of an empty slice.
+        (self.prefix.is_empty() || key.starts_with(&self.prefix))
             && self.from.as_deref().is_none_or(|from| from <= key)
             && self.to.as_deref().is_none_or(|to| key < to)
     }

@@ -22,7 +22,7 @@ impl Digest {
     #[must_use]
     pub fn of_encoded(key: &DigestKey, place: &Place, canonical: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new_keyed(&key.0);
-        let mut parts = Vec::new();
+        let mut parts = Vec::with_capacity(3 * size_of::<u64>() + place.collection.len() + place.key.len());
         place.write(&mut parts);
         hasher.update(&parts).update(canonical);
         let mut bytes = [0; 16];

@@ -113,19 +113,18 @@ pub(crate) fn join_page(
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
     let (mut bytes, mut joined_bytes) = (0, 0);
 
-    let in_order: Box<dyn Iterator<Item = _>> =
-        if request.reverse { Box::new(found.into_iter().rev()) } else { Box::new(found.into_iter()) };
-    for (key, found) in in_order {
+    page.rows.reserve(found.len().min(request.rows_max));
+    for (key, found) in found {
         if page.rows.len() >= request.rows_max || bytes >= request.bytes_max || joined_bytes >= JOINED_BYTES_MAX {
             finished = false;
             break;
         }
-        match at_hand(&key, &found, cache).or_else(|| visible(&found, tables.lww, cache)) {
+        match at_hand(key, &found, cache).or_else(|| visible(&found, tables.lww, cache)) {
             Some((object, lsn)) => {
                 bytes += object.len();
-                page.rows.push(ScanRow { key, object, lsn });
+                page.rows.push(ScanRow { key: key.clone(), object, lsn });
             }
-            None => page.damaged.push(key),
+            None => page.damaged.push(key.clone()),
         }
         joined_bytes += cache.take_used_bytes();
     }
@@ -135,17 +134,15 @@ pub(crate) fn join_page(
     page
 }
 
-/// Collects the keys in the part of the range that every source covers. Also returns whether the range ends
-/// there.
+/// Collects the keys in the part of the range that every source covers, in scan order. Also returns whether the range
+/// ends there.
 fn gather<'a>(
     request: &ScanRequest,
     read: &'a ScannedRows,
     tables: &ScanMemtables<'a>,
-) -> (BTreeMap<RowKey, KeyParts<'a>>, bool) {
-    let mut found: BTreeMap<RowKey, KeyParts<'a>> = BTreeMap::new();
-    for row in &read.rows {
-        found.entry(row.key.clone()).or_default().row = Some(row);
-    }
+) -> (Vec<(&'a RowKey, KeyParts<'a>)>, bool) {
+    let mut found: Vec<_> =
+        read.rows.iter().map(|row| (&row.key, KeyParts { row: Some(row), ..KeyParts::default() })).collect();
 
     // Beyond this key, at least one source has not been read.
     let mut horizon = if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
@@ -156,7 +153,9 @@ fn gather<'a>(
             if request.reverse { Box::new(entries.rev()) } else { Box::new(entries) };
         let mut last = None;
         for (key, entry) in entries.by_ref().take(request.rows_max) {
-            found.entry(key.clone()).or_default().entries[index] = Some(entry);
+            let mut parts = KeyParts::default();
+            parts.entries[index] = Some(entry);
+            found.push((key, parts));
             last = Some(key);
         }
         if entries.next().is_some() {
@@ -164,11 +163,22 @@ fn gather<'a>(
         }
     }
 
-    let finished = horizon.is_none();
-    if let Some(horizon) = horizon {
-        found.retain(|key, _| if request.reverse { *key >= horizon } else { *key <= horizon });
+    // Each source is in order, so the stable sort only has to merge them.
+    let order = |a: &RowKey, b: &RowKey| if request.reverse { b.cmp(a) } else { a.cmp(b) };
+    found.sort_by(|a, b| order(a.0, b.0));
+    found.dedup_by(|later, first| {
+        let is_same = later.0 == first.0;
+        if is_same {
+            for (entry, other) in first.1.entries.iter_mut().zip(later.1.entries) {
+                *entry = entry.or(other);
+            }
+        }
+        is_same
+    });
+    if let Some(horizon) = &horizon {
+        found.truncate(found.partition_point(|each| order(each.0, horizon).is_le()));
     }
-    (found, finished)
+    (found, horizon.is_none())
 }
 
 fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey> {
@@ -195,9 +205,12 @@ fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache) -> Option<(Bytes,
     let stored = found.row.and_then(|row| row.object.as_ref());
     match (stored, entries.clone().next(), entries.clone().count()) {
         (Some((bytes, lsn)), None, _) => return Some((bytes.clone(), *lsn)),
-        (None, Some(entry), 1) if !lww => {
+        (None, Some(entry), 1) => {
             cache.note_used(entry.bytes());
-            return Some((Bytes::from(entry.encoded().into_owned()), entry.lsn));
+            let bytes = entry.encoded();
+            if !lww || Object::has_siblings_in(&bytes) == Ok(false) {
+                return Some((Bytes::from(bytes.into_owned()), entry.lsn));
+            }
         }
         (Some(_) | None, Some(_) | None, _) => {}
     }
@@ -231,10 +244,31 @@ mod tests {
     use std::ops::Bound;
 
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
 
     use super::*;
+    use crate::invariants::tests::row_key;
     use crate::key::RowRange;
+    use crate::memtable::Delta;
+
+    #[test]
+    fn an_entry_without_a_row_shows_no_losing_value_under_lww() {
+        let (mut memtable, mut expected) = (Memtable::default(), Object::default());
+        for n in 1..=2 {
+            let mint = Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total: None };
+            let object = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap();
+            memtable.join(&row_key("a"), Delta { object: &object, bytes: &object.encode(), lsn: Lsn(n), heals: false });
+            expected.merge_into(&object);
+            expected.prune_lww();
+
+            let mut parts = KeyParts::default();
+            parts.entries[0] = memtable.get(&row_key("a"));
+            assert_eq!(visible(&parts, true, &mut Cache::default()), Some((expected.encode(), Lsn(n))));
+        }
+    }
 
     #[test]
     fn a_page_is_read_again_only_after_a_commit_within_it() {
