@@ -23,6 +23,21 @@ pub struct Index {
     pub name: String,
     /// What is indexed. Cannot be changed.
     pub spec: IndexSpec,
+    /// Whether the index lists merged values.
+    pub stage: IndexStage,
+}
+
+/// Whether an index lists *merged values*, which several writes make together: sums, and combinations of fields.
+/// The stage only grows. Source: docs/design/queries.md#compound-indexes-and-sums.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum IndexStage {
+    /// The index has one field, which has had no addition. Writes need no read.
+    #[default]
+    Plain,
+    /// Writes end with a read, and anti-entropy repairs the earlier ones.
+    Repairing,
+    /// Writes end with a read, and each read quorum has a copy with all acknowledged ones.
+    Merged,
 }
 
 /// The rows and the fields of an index.
@@ -160,6 +175,8 @@ pub struct PeerLookup {
     pub index: IndexId,
     /// The collection. An index with `across` ignores it.
     pub collection: Bytes,
+    /// For a compound index, the keys of the terms of all fields but the last. Bounds and entries leave them out.
+    pub prefix: Bytes,
     /// The lower bound, inclusive. Bounds can have any bytes.
     pub from: IndexEntry,
     /// The upper bound, exclusive.

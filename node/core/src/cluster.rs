@@ -3,6 +3,7 @@
 //! Source: docs/design/layouts.md. Failure detection is in the crate `shoal_gossip`.
 
 pub(crate) mod directory_check;
+pub(crate) mod index_repair;
 pub(crate) mod groups;
 pub mod issuers;
 pub mod metadata;

@@ -416,7 +416,7 @@ impl<T: Copy> Coordinator<T> {
             let outgoing = OutgoingRequest { partition, tenant, is_relaxed, ..outgoing.with_caller(entry.caller) };
             if to == cluster.me {
                 self.unsent.push_back(outgoing);
-            } else if !self.flow.sheds(&outgoing) {
+            } else if is_awaited || !self.flow.sheds(&outgoing) {
                 self.flow.send(now, outgoing, &mut self.unsent);
             }
         }

@@ -426,6 +426,7 @@ impl Node {
         }
         if self.tombstone_gc.next_deadline() <= now.instant {
             self.follow_clocks(now.instant);
+            self.run_index_repair(now, out);
             self.run_gc(now, crate::gc::Input::Changed, out);
         }
         self.advance_lookups(now, out);

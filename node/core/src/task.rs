@@ -13,6 +13,7 @@ pub(crate) mod confirming;
 mod context;
 pub(crate) mod groups;
 mod numbered_write;
+pub(crate) mod read_after_write;
 mod read_then_write;
 mod restamping;
 mod shared_poll;
@@ -27,6 +28,7 @@ pub(crate) use self::context::{TaskContext, TaskStep};
 use self::groups::gating::{Gated, GroupFetch};
 use self::groups::task::GroupTask;
 use self::numbered_write::NumberedTask;
+use self::read_after_write::ReadAfterWrite;
 use self::read_then_write::ReadThenWrite;
 use self::restamping::Restamping;
 use crate::quorum::ClusterView;
@@ -41,6 +43,7 @@ pub(crate) enum Task {
     Group(Box<GroupTask>),
     GroupFetch(GroupFetch),
     Numbered(Box<NumberedTask>),
+    ReadAfterWrite(Box<ReadAfterWrite>),
     ReadThenWrite(Box<ReadThenWrite>),
     Restamping(Box<Restamping>),
     SharedPoll(SharedPollId),
@@ -63,7 +66,8 @@ impl Task {
             Self::Group(task) => task.start(cx),
             Self::GroupFetch(task) => task.start(cx),
             Self::Numbered(task) => task.read(cx),
-            Self::ReadThenWrite(task) => task.read(cx),
+            Self::ReadAfterWrite(task) => task.read(cx),
+Self::ReadThenWrite(task) => task.read(cx),
             Self::Restamping(task) => task.propose(cx),
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
         }
@@ -78,7 +82,8 @@ impl Task {
             Self::Group(task) => task.on_result(cx, index, result),
             Self::GroupFetch(task) => task.on_result(cx, result),
             Self::Numbered(task) => task.on_result(cx, result),
-            Self::ReadThenWrite(task) => task.on_result(cx, result),
+            Self::ReadAfterWrite(task) => task.on_result(cx, result),
+Self::ReadThenWrite(task) => task.on_result(cx, result),
             Self::Restamping(task) => task.on_result(cx, result),
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
         }

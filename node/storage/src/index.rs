@@ -1,13 +1,14 @@
 //! Secondary indexes of a store: their definitions, and lookups.
 //!
 //! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is a term of one of its
-//! sides, unless that side is wild. So no write reads its row.
+//! sides, unless that side is wild. So no write reads its row, except for compound indexes and sums (`whole_rows`).
 //! Source: docs/design/storage.md#indexes.
 //! Invariants: a page names every row that had a term in its range throughout the lookup, and may name others. It leaves
 //! only when the deltas that have shaped it are synced.
 
 pub(crate) mod entry;
 pub(crate) mod postings;
+mod whole_rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
 use self::entry::{EntryRange, Section};
+use self::whole_rows::WholeRows;
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
 use crate::key::RowKey;
@@ -39,6 +41,10 @@ pub struct LookupRequest {
     pub(crate) id: LookupId,
     pub(crate) section: Section,
     pub(crate) across: bool,
+    /// The length of `PeerLookup::prefix`.
+    prefix_bytes: usize,
+    /// Whether some rows are wild only until they are read, or until the index is merged.
+    is_unsettled: bool,
     /// The requested range and that of the wild rows, each with its first postings.
     pub(crate) ranges: [(EntryRange, Vec<Arc<[u8]>>); 2],
     /// The last delta that has changed the partition's postings.
@@ -72,6 +78,8 @@ pub struct IndexStats {
     pub entries: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
+    /// Whether the only field of the index has had additions.
+    pub has_sums: bool,
 }
 
 impl IndexStats {
@@ -80,6 +88,7 @@ impl IndexStats {
         self.rows_left += other.rows_left;
         self.entries += other.entries;
         self.bytes += other.bytes;
+        self.has_sums |= other.has_sums;
     }
 
     #[must_use]
@@ -99,15 +108,14 @@ pub(crate) struct Lookups {
     backfilling: BTreeSet<(KeyspaceId, IndexId)>,
     backfilled: Option<RowKey>,
     backfill_at: Instant,
+    /// `Postings::summed_count` at the last backfill.
+    summed_count: usize,
+    whole: WholeRows,
 }
 
 impl Lookups {
     pub(crate) fn release(&mut self, synced: Lsn, events: &mut Vec<StoreEvent>) {
         events.extend(self.held.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, event)| event));
-    }
-
-    pub(crate) fn next_backfill(&self) -> Option<Instant> {
-        (!self.backfilling.is_empty()).then_some(self.backfill_at)
     }
 }
 
@@ -131,7 +139,7 @@ impl Store {
             IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
         });
         stats.add(&self.memtables.postings.stats(keyspace, index));
-        stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)));
+        stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)) || self.lookups.whole.is_pending(keyspace, index));
         stats
     }
 
@@ -149,15 +157,21 @@ impl Store {
             return Err(Refusal::NotIndexed);
         }
 
+        let is_merged = self.lookups.whole.is_merged(keyspace, index);
+        if spec.paths.len() > 1 && !is_merged {
+            return Err(Refusal::NotIndexed);
+        }
+
         // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
         let (section, postings) = (Section { partition, keyspace, index }, &self.memtables.postings);
-        let ranges = section.ranges(lookup, spec.across).map(|range| {
+        let ranges = section.ranges(lookup, spec.across, is_merged).map(|range| {
             let first = postings.first(&range);
             (range, first)
         });
         self.lookups.count += 1;
         let id = LookupId(self.lookups.count);
-        let request = LookupRequest { id, section, across: spec.across, ranges, lsn: postings.last(partition) };
+        let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
+        let request = LookupRequest { id, section, across: spec.across, prefix_bytes: lookup.prefix.len(), is_unsettled, ranges, lsn: postings.last(partition) };
         out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
         Ok(id)
     }
@@ -173,6 +187,12 @@ impl Store {
                 self.rebuild_index(request.section.partition, key, out);
                 Refusal::NotIndexed
             }
+        });
+        let page = page.and_then(|mut page| {
+            for entry in &mut page.entries {
+                entry.term = entry.term.slice(request.prefix_bytes.min(entry.term.len())..);
+            }
+            if page.wild.is_none() && request.is_unsettled { Err(Refusal::NotIndexed) } else { Ok(page) }
         });
         self.lookups.held.push((request.lsn, StoreEvent::LookedUp { id: request.id, page }));
         self.lookups.release(self.synced(), events);
@@ -192,31 +212,43 @@ impl Store {
     /// Starts again with a replayed memtable, which has no postings.
     pub(crate) fn reopen_indexes(&mut self) {
         self.lookups.held.clear();
+        self.lookups.whole.reopen();
         self.begin_backfill(ids(&self.rules.indexes));
+    }
+
+    /// Returns when `backfill` is due. That is also after the first addition to an indexed field, which the node must learn of.
+    pub(crate) fn next_backfill(&self) -> Option<Instant> {
+        let Lookups { backfilled, whole, summed_count, backfill_at, .. } = &self.lookups;
+        let has_news = *summed_count != self.memtables.postings.summed_count();
+        (backfilled.is_some() || has_news || self.progress.serving && whole.has_work()).then_some(*backfill_at)
     }
 
     /// Adds the postings of some older deltas, if that is due. They can be far larger than these, and then wait for a flush.
     pub(crate) fn backfill(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
-        if self.lookups.next_backfill().is_some_and(|at| at <= now) {
+        if self.next_backfill().is_some_and(|at| at <= now) {
             self.lookups.backfill_at = now + BACKFILL_PERIOD;
-            if self.memtables.bytes() < self.budget.memtables_bytes_max() {
+            if self.lookups.backfilled.is_some() && self.memtables.bytes() < self.budget.memtables_bytes_max() {
                 self.backfill_step();
             }
+            self.read_whole_rows(out);
+            self.lookups.summed_count = self.memtables.postings.summed_count();
             self.flush_when_big(out);
         }
     }
 
     fn backfill_step(&mut self) {
-        self.lookups.backfilled = self.memtables.backfill(&self.rules.indexes, self.lookups.backfilled.take());
-        if self.lookups.backfilled.is_none() {
-            self.lookups.backfilling.clear();
+        let Lookups { backfilled, backfilling, whole, .. } = &mut self.lookups;
+        *backfilled = self.memtables.backfill(&self.rules.indexes, backfilled.take(), whole);
+        if backfilled.is_none() {
+            backfilling.clear();
+            whole.end_backfill();
         }
     }
 
     fn begin_backfill(&mut self, indexes: BTreeSet<(KeyspaceId, IndexId)>) {
         self.lookups.backfilling.extend(indexes);
         self.lookups.backfilled = None;
-        if !self.lookups.backfilling.is_empty() {
+        if !self.lookups.backfilling.is_empty() || self.lookups.whole.is_backfilling() {
             self.backfill_step();
         }
     }

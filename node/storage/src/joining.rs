@@ -38,6 +38,7 @@ impl Store {
     pub fn heal(&mut self, key: &RowKey, whole: &Object, bytes: Bytes, out: &mut Vec<StoreEffect>) -> Lsn {
         let lsn = self.join(key, whole, WalPayload { bytes, heals: true }, out);
         self.cache.remove(key);
+        self.post_whole_rows([key]);
         lsn
     }
 
@@ -70,10 +71,8 @@ impl Store {
             }
         };
 
-        let index_bytes = self.rules.indexes.get(&key.keyspace()).map_or(0, |specs| {
-            let posted = self.memtables.post(specs, key, Delta { object: delta, bytes: &bytes, lsn, heals });
-            u32::try_from(posted).unwrap_or(u32::MAX)
-        });
+        let index_bytes = self.post(key, Delta { object: delta, bytes: &bytes, lsn, heals });
+        let index_bytes = u32::try_from(index_bytes).unwrap_or(u32::MAX);
         self.watches.joined(key, lsn);
         self.sweeper.joined(delta);
         let record = WalRecord { lsn, key: key.clone(), delta: bytes, heals, index_bytes };

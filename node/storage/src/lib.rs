@@ -402,6 +402,7 @@ impl Store {
                 self.watches.ingested();
                 self.committed(keys.iter());
                 self.cache.forget(keys.iter());
+                self.post_whole_rows(keys.iter());
                 events.push(StoreEvent::Repair(RepairEvent::Ingested { id }));
                 self.reveal(events);
             }

@@ -195,6 +195,10 @@ pub enum Rule {
     PageWaitsForAllLists,
     /// A cursor tells apart the rows with equal terms.
     CursorHasKey,
+    /// A write under an index of merged values ends with a read that repairs its replicas.
+    WritesEndWithRepair,
+    /// An index lists merged values only after anti-entropy has repaired the earlier writes.
+    EarlierWritesAreRepaired,
     /// A listing of keys reads each row on which replicas differ.
     DifferingSummariesAreRead,
 }
@@ -215,7 +219,7 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 10] = [
+    pub const QUERIES: [Self; 12] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
@@ -224,6 +228,8 @@ impl Rule {
         Self::OwnPositionOnly,
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
+Self::WritesEndWithRepair,
+Self::EarlierWritesAreRepaired,
         Self::DifferingSummariesAreRead,
         Self::IndexesAreBuilt,
     ];

@@ -2,8 +2,14 @@
 //!
 //! Invariant: other fields are not visited.
 
+use std::collections::BTreeSet;
+
+use crate::object::body::Body;
+use crate::object::counter::held;
 use crate::object::join::DotStore;
-use crate::object::{Element, Object, Value, View};
+use crate::object::projection::shown_entries;
+use crate::object::{Conflict, Element, Object, Value, View};
+use crate::time::WallTime;
 
 /// One piece of content that can give terms to a field.
 #[derive(Clone, Copy)]
@@ -53,12 +59,20 @@ impl View {
 }
 
 impl Object {
-    /// Does the same for all that is stored, whether a view would show it or not.
+    /// Returns whether the field at `path` has additions that were not reset.
+    pub(crate) fn has_additions(&self, path: &[String]) -> bool {
+        self.body.at(path).is_some_and(|field| field.counter.is_live())
+    }
+
+    /// Calls `visit` with all that is stored at `path` and above it, whether a view would show it or not. Numbers include their
+    /// additions.
     pub(crate) fn each_content_at(&self, path: &[String], visit: &mut dyn FnMut(FieldContent<'_>)) {
         let (mut body, mut rest) = (&self.body, path);
         loop {
             for (_, entry) in body.register.iter() {
-                visit(FieldContent::Value { value: &entry.value, rest });
+                let is_base = rest.is_empty() && body.counter.is_live() && entry.value.integer().is_some();
+                let edited = is_base.then(|| body.edited(&entry.value));
+                visit(FieldContent::Value { value: edited.as_ref().unwrap_or(&entry.value), rest });
             }
             let Some((field, below)) = rest.split_first() else { break };
             let Some(inner) = body.map.get(field) else { return };
@@ -69,10 +83,26 @@ impl Object {
             visit(FieldContent::Flag);
         }
         if body.counter.is_live() {
-            visit(FieldContent::Counter(body.counter.value()));
+            for sum in baseless_cutoffs(body).into_iter().filter_map(|cutoff| body.counter.sum_since(cutoff)) {
+                visit(FieldContent::Counter(held(sum)));
+            }
         }
         for (element, _) in body.set.iter() {
             visit(FieldContent::Element(element));
         }
     }
+}
+
+/// Returns the cutoffs with which a field can show its additions without a written number, at any time and in any keyspace.
+fn baseless_cutoffs(field: &Body) -> BTreeSet<WallTime> {
+    let expiries = field.register.iter().filter_map(|(_, entry)| entry.value.expires_at);
+    let mut cutoffs = BTreeSet::new();
+    for wall in expiries.chain([WallTime(0)]) {
+        for conflict in [Conflict::Siblings, Conflict::Lww] {
+            if shown_entries(field, conflict, wall).all(|entry| entry.value.integer().is_none()) {
+                cutoffs.insert(field.cutoff(conflict, wall));
+            }
+        }
+    }
+    cutoffs
 }

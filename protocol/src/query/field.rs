@@ -16,9 +16,9 @@ use crate::object::{ContentType, Element, FieldContent, Object, View};
 /// The terms under which an index lists a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexTerms {
-    /// Up to `INDEX_TERMS_MAX` keys, ascending and distinct.
+    /// Up to `INDEX_TERMS_MAX` keys, ascending and distinct. `TermKey::SUMMED` precedes those of a field with additions.
     Terms(Vec<TermKey>),
-    /// The field has too many terms, or a counter, whose sum after a merge can be any number. Every query must read the row.
+    /// The field has too many terms. Every query must read the row.
     Wild,
 }
 
@@ -29,7 +29,6 @@ impl IndexTerms {
     pub fn of(object: &Object, path: &FieldPath) -> Self {
         let (mut keys, mut is_wild) = (Vec::new(), false);
         object.each_content_at(path.fields(), &mut |content| {
-            is_wild |= matches!(content, FieldContent::Counter(_));
             if is_wild {
                 return;
             }
@@ -43,7 +42,29 @@ impl IndexTerms {
                 }
             });
         });
+        if object.has_additions(path.fields()) {
+            keys.insert(0, TermKey::SUMMED);
+        }
         if is_wild { Self::Wild } else { Self::Terms(keys) }
+    }
+
+    /// Does the same for the fields of an index. With several, each combination of their terms gives one key: theirs in a row.
+    #[must_use]
+    pub fn of_fields(object: &Object, paths: &[FieldPath]) -> Self {
+        if let [path] = paths {
+            return Self::of(object, path);
+        }
+        let mut combined = vec![TermKey::NONE];
+        for path in paths {
+            let Self::Terms(mut keys) = Self::of(object, path) else { return Self::Wild };
+            keys.retain(|key| *key != TermKey::SUMMED);
+            if combined.len() * keys.len() > INDEX_TERMS_MAX {
+                return Self::Wild;
+            }
+            let pairs = combined.iter().flat_map(|head| keys.iter().map(move |key| [&head.0[..], &key.0[..]]));
+            combined = pairs.map(|pair| TermKey(pair.concat().into())).collect();
+        }
+        Self::Terms(combined)
     }
 
     /// Returns the keys of the row's entries; `TermKey::WILD` alone for a wild row.

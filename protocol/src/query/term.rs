@@ -99,6 +99,8 @@ impl TermKey {
     pub const NONE: Self = Self(Bytes::new());
     /// The index entry of a wild row. It sorts before all terms.
     pub const WILD: Self = Self(Bytes::from_static(&[WILD]));
+    /// A further index entry of a row whose field has additions. It sorts between `WILD` and the terms.
+    pub const SUMMED: Self = Self(Bytes::from_static(&[WILD, 1]));
 
     /// Splits bytes into the key with which they begin, which may be `WILD`, and the rest; `None` if there is no key.
     #[must_use]

@@ -193,7 +193,10 @@ proptest! {
                 needed.extend(query.position(&merged, conflict, WallTime(5)));
             }
             let listed: Vec<_> = parts.iter().flat_map(|part| IndexTerms::of(part, &path).into_keys()).collect();
-            prop_assert!(listed.contains(&TermKey::WILD) || needed.iter().all(|key| listed.contains(key)));
+            let is_read = listed.contains(&TermKey::WILD) || listed.contains(&TermKey::SUMMED);
+            prop_assert!(is_read || needed.iter().all(|key| listed.contains(key)));
+            let own = IndexTerms::of(&merged, &path).into_keys();
+            prop_assert!(own.contains(&TermKey::WILD) || needed.iter().all(|key| own.contains(key)));
         }
     }
 }

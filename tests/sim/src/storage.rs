@@ -68,7 +68,7 @@ pub fn key(number: u64) -> RowKey {
 
 /// The index of both keyspaces.
 fn index() -> IndexSpec {
-    IndexSpec { collection: Bytes::new(), path: "a".parse().unwrap(), across: true }
+    IndexSpec { collection: Bytes::new(), paths: vec!["a".parse().unwrap()], across: true }
 }
 
 pub const KEYS_COUNT: u64 = 12;
@@ -167,11 +167,11 @@ impl Rig {
     /// Checks that the index names a key under each term of its visible object.
     pub fn check_index(&mut self, row: &RowKey, what: &str) {
         let (object, Place { keyspace, collection, key }) = (self.read(row).unwrap(), row.place());
-        for term in IndexTerms::of(&object, &index().path).into_keys() {
+        for term in IndexTerms::of(&object, &index().paths[0]).into_keys() {
             let entry = IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
             let (partition, index, collection, from) = (row.partition(), index().id(), Bytes::new(), entry.clone());
             let lookup =
-                PeerLookup { partition, keyspace, index, collection, from, to: None, reverse: false, entries_max: 1 };
+                PeerLookup { partition, keyspace, index, collection, prefix: Bytes::new(), from, to: None, reverse: false, entries_max: 1 };
             self.store.look_up(&lookup, &mut self.out).unwrap();
             self.settle();
             let found = self.events.extract_if(.., |event| matches!(event, StoreEvent::LookedUp { .. })).last();

@@ -1,6 +1,6 @@
 //! The way of a response: to the client, or back to the task that has made the request.
 
-use shoal_protocol::client::DataRequest;
+use shoal_protocol::client::{ClientResponse, DataRequest};
 
 use super::{Call, ClusterView, Coordinator, Effect, OpId, RunningOp, Step};
 use crate::admission::{Account, Reservation};
@@ -8,6 +8,7 @@ use crate::quorum::op::Op;
 use crate::quorum::watch::shared::READ_WITHIN;
 use crate::quorum::{CONFIRMED_ROWS_MAX, size};
 use crate::task::confirming::Confirming;
+use crate::task::read_after_write::ReadAfterWrite;
 use crate::task::{RequestResult, Task};
 
 /// Where the response to a request goes.
@@ -63,14 +64,20 @@ impl<T: Copy> Coordinator<T> {
             }
             let reservation = std::mem::replace(&mut entry.reservation, rest);
             let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
-            match (entry.op.unconfirmed_keyspace(), result) {
-                (Some(keyspace), Ok(response)) => {
+            let read_after = if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
+            match (entry.op.unconfirmed_keyspace(), read_after, result) {
+                (_, Some(place), Ok(ClientResponse::Written(written))) => {
+                    let task = ReadAfterWrite::new(*place, written, entry.op.is_relaxed());
+                    let node = Call::of_node(reply.reservation.account().clone(), deadline);
+                    self.start_task(cluster, reply, node.with(Task::ReadAfterWrite(Box::new(task))), out);
+                }
+                (Some(keyspace), _, Ok(response)) => {
                     let task = Task::Confirming(Box::new(Confirming::new(keyspace, entry.op.is_pinned(), response)));
                     let deadline = if entry.op.is_round() { now + READ_WITHIN } else { deadline };
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
                     self.start_task(cluster, reply, node.with(task), out);
                 }
-                (_, result) => self.deliver(cluster, reply, result, out),
+                (_, _, result) => self.deliver(cluster, reply, result, out),
             }
         }
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }

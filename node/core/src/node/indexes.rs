@@ -4,15 +4,18 @@ use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::index::{Index, IndexRequest};
+use shoal_protocol::index::{Index, IndexRequest, IndexStage};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Now;
 use shoal_storage::{IndexSpecs, IndexStats, Indexes};
 
 use super::calls::Owner;
 use super::clients::{self, WaitingClient};
+use super::work::StepContext;
 use super::{Effect, Node};
 use crate::cluster::metadata::{IndexCommand, IntentCall, IntentCommand, MetadataInput};
+use crate::cluster::index_repair::{IndexRepairEffect, IndexRepairView, PendingIndex};
+use crate::repair::RepairInput;
 use crate::report::{GatherRequest, Topic};
 
 /// A client that waits for the indexes of a keyspace.
@@ -82,12 +85,58 @@ impl Node {
         metadata.keyspaces().keys().map(|id| (*id, specs(*id))).filter(|(_, specs)| !specs.is_empty()).collect()
     }
 
+    fn index_stats(&self, keyspace: KeyspaceId, index: &Index) -> IndexStats {
+        let mut sum = IndexStats::default();
+        for (_, cell) in self.cells.iter() {
+            sum.add(&cell.store().index_stats(keyspace, index.id));
+        }
+        sum
+    }
+
+    /// Takes this node's next steps for the indexes that need merged values.
+    pub(super) fn repair_indexes(&mut self, cx: &mut StepContext<'_>) {
+        let (Some(rings), metadata) = (&self.cluster.rings, &self.cluster.metadata) else { return };
+        let mut pending = Vec::new();
+        for (&keyspace, indexes) in metadata.all_indexes() {
+            for index in indexes {
+                let is_pending = match index.stage {
+                    IndexStage::Plain => self.index_stats(keyspace, index).has_sums,
+                    IndexStage::Repairing => true,
+                    IndexStage::Merged => false,
+                };
+                if is_pending
+                    && let Some(info) = metadata.keyspaces().get(&keyspace)
+                    && let Some((id, evidence)) = metadata.index_repair(keyspace, index)
+                {
+                    pending.push(PendingIndex { id, class: info.spec.class, evidence });
+                }
+            }
+        }
+
+        let is_complete = !pending.is_empty() && self.directory_check.is_proven() && self.is_synced();
+        let view = IndexRepairView { now: cx.now.instant, me: self.config.node, rings, is_complete, pending };
+        for effect in self.repairs.indexes.advance(&view) {
+            match effect {
+                IndexRepairEffect::Attest(id, news) => {
+                    self.notify_metadata(cx.now, MetadataInput::Index(id, Box::new(news)), cx.out);
+                }
+                IndexRepairEffect::RestartAntiEntropy => self.notify_repair(cx, RepairInput::Restart),
+                IndexRepairEffect::AntiEntropy(wanted) => self.notify_repair(cx, RepairInput::AntiEntropy(wanted)),
+            }
+        }
+    }
+
+    /// Does the same, and delivers everything that follows from it.
+    pub(super) fn run_index_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let mut cx = self.begin_step(now, out);
+        self.repair_indexes(&mut cx);
+        self.route(cx);
+    }
+
     pub(super) fn indexes_report(&self, keyspace: KeyspaceId) -> PeerResponse {
         let progress = |index: &Index| {
-            let mut sum = IndexStats::default();
-            for (_, cell) in self.cells.iter() {
-                sum.add(&cell.store().index_stats(keyspace, index.id));
-            }
+            let mut sum = self.index_stats(keyspace, index);
+            sum.rows_left += u64::from(sum.has_sums && index.stage == IndexStage::Plain);
             (index.id, sum.progress())
         };
         PeerResponse::Indexes(self.cluster.metadata.indexes(keyspace).iter().map(progress).collect())
@@ -116,7 +165,7 @@ mod tests {
         };
         let create = |collection: &'static str| IndexRequest::Create {
             name: format!("of-{collection}"),
-            spec: IndexSpec { collection: collection.into(), path: "a".parse().unwrap(), across: false },
+            spec: IndexSpec { collection: collection.into(), paths: vec!["a".parse().unwrap()], across: false },
         };
 
         assert_eq!(["write:app", "admin:app/ada"].map(|grant| listed(grant, create("ada"))), [Err("forbidden"); 2]);

@@ -187,6 +187,7 @@ impl Node {
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s())).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
         let indexes = Arc::new(self.indexes());
+        let stages = self.cluster.metadata.index_stages();
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
             let store = replica.store_mut();
@@ -194,6 +195,7 @@ impl Node {
             store.set_no_dictionary(&no_dictionary);
             store.set_dropped(&dropped);
             store.set_indexes(&indexes);
+            store.set_index_stages(&stages);
             if let Some(keys) = self.cluster.metadata.keys() {
                 store.set_digest_key(keys.digest.clone(), &mut effects);
             }
@@ -207,6 +209,7 @@ impl Node {
         self.notify_directory(now, directory_check::Input::MetadataChanged, out);
         self.run_rebalancing(now, rebalancing::Input::Changed, out);
         self.run_gc(now, gc::Input::Changed, out);
+        self.run_index_repair(now, out);
         // A node that has left may stop once tombstone GC has released it.
         if self.may_stop() {
             self.describe(now, out);

@@ -22,6 +22,7 @@ use super::hinted_handoff::HandoffCalls;
 use super::rebalancing::ListedFor;
 use super::work::{StepContext, Work};
 use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
+use crate::cluster::index_repair::IndexExchanges;
 use crate::cluster::{rebalancing, ring};
 use crate::gc;
 use crate::repair::{
@@ -35,6 +36,7 @@ pub(super) struct Repairs {
     pub(super) anti_entropy: Repair,
     pub(super) handoff: Handoff,
     pub(super) handoff_calls: HandoffCalls,
+    pub(super) indexes: IndexExchanges,
     server: RowServer<Requester>,
     ingests: SortedMap<(CellId, IngestId), RequestId>,
     /// The inputs from which the partitions of this node were last computed.
@@ -58,6 +60,7 @@ impl Repairs {
             anti_entropy: Repair::new(config.node, config.limits.repair, seed),
             handoff: Handoff::new(config.limits.handoff),
             handoff_calls: HandoffCalls::default(),
+            indexes: IndexExchanges::default(),
             server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX), xxh3_64(&seed)),
             ingests: SortedMap::new(),
             held_by: None,
@@ -274,6 +277,9 @@ impl Node {
                 self.notify_rebalancing(cx, rebalancing::Input::Pulled { partition, from });
             }
             RepairEffect::Equal { partition, with } => {
+                if self.repairs.indexes.exchanged(partition, with) {
+                    self.repair_indexes(cx);
+                }
                 self.notify_gc(cx, gc::Input::Equal { partition, with });
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with });
             }

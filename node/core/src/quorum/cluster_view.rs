@@ -6,7 +6,9 @@ use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
-use shoal_protocol::index::Index;
+use shoal_protocol::index::{Index, IndexStage};
+use shoal_protocol::address::Place;
+use shoal_storage::rules::Rule;
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now, WallTime};
@@ -73,6 +75,12 @@ impl ClusterView<'_> {
         let mut owners = self.rings.owners(partition);
         owners.retain(|node| self.alive.contains(node) && !self.is_catching_up(*node));
         owners
+    }
+
+    /// Returns whether a compound index, or one with sums, covers a key.
+    pub(crate) fn indexes_merged_values(&self, place: &Place) -> bool {
+        let covers = |index: &Index| index.stage != IndexStage::Plain && index.spec.covers(&place.collection);
+        self.indexes.get(&place.keyspace).is_some_and(|all| all.iter().any(covers)) && !Rule::WritesEndWithRepair.is_broken()
     }
 
     /// Returns the distance of the farthest node.

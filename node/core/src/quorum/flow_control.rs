@@ -447,6 +447,7 @@ mod tests {
     #[test]
     fn small_queries_ask_all_partitions_at_once() {
         let lookup = PeerLookup {
+            prefix: Bytes::new(),
             partition: Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 },
             keyspace: KeyspaceId(1),
             index: IndexId(1),

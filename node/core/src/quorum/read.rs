@@ -7,6 +7,7 @@
 //! Source: docs/design/requests.md#reads. Invariant: a response contains the synced state of R different
 //! replicas, or says that it does not.
 
+mod blocking;
 pub(crate) mod hedge;
 mod partial;
 mod read_repair;
@@ -23,6 +24,7 @@ use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
 use shoal_storage::invariants::{Violation, ensure};
 
+use self::blocking::BlockingRepairs;
 use super::flow_control::{MEDIUM_BYTES, SMALL_BYTES, bytes_max_for};
 use super::tally::{QuorumVerdict, Tally};
 use super::{ClusterView, OpContext, Step, VIEW_RETRY, backup, validate};
@@ -63,6 +65,8 @@ pub(crate) struct Read {
     merged: Merged,
     pub(crate) tally: Tally,
     pub(crate) is_pinned: bool,
+    /// Set if the response waits for read repair.
+    blocking: Option<Box<BlockingRepairs>>,
     responded: bool,
 }
 
@@ -145,6 +149,7 @@ impl Read {
             horizon: cluster.calendar.horizon,
             merged: Merged::Same(Bytes::new()),
             is_pinned: false,
+            blocking: None,
             responded: false,
         })
     }
@@ -193,6 +198,9 @@ impl Read {
     }
 
     pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if self.awaits_repair(from) {
+            return self.on_repair_response(cx, from, &response);
+        }
         let requested_with = self.waiting.remove(&from).flatten();
         if self.late_excerpts.contains(&from) {
             self.late_excerpts.remove(&from);
@@ -233,6 +241,7 @@ impl Read {
         self.waiting.remove(&node);
         self.behind.remove(&node);
         self.tally.lose(node);
+        self.give_up_repairs(cx, node);
         if self.responded {
             return Step::Pending;
         }
@@ -339,6 +348,7 @@ impl Read {
 
     fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self.tally.verdict() {
+            _ if self.is_blocking() => self.decide_blocking(cx),
             QuorumVerdict::Pending => Step::Pending,
             QuorumVerdict::Impossible => {
                 let (replied, needed) = (self.tally.responses_count(), self.tally.needed());

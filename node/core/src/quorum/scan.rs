@@ -10,6 +10,7 @@
 //! Invariants: each row of a page is as fresh as a read of its key, but the page is not a snapshot; the
 //! cursor skips a row only if it is too large, and says so; a page's cursor lies beyond that of its request.
 
+mod compound;
 mod copies;
 mod feeds;
 mod keys;

@@ -20,7 +20,9 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for
         Step::Respond(_) => return (step, false),
     };
     // The scan may have reserved nearly all of its client's share.
-    if is_for_page && !reservation.overdraw_to(needed) {
+    // A blocking read may overdraw, too, because its refusal would make a stored write `unknown`.
+    let may_overdraw = is_for_page || matches!(op, Op::Read(read) if read.is_blocking());
+    if may_overdraw && !reservation.overdraw_to(needed) {
         return (overloaded(), true);
     }
     match op {

@@ -84,6 +84,8 @@ pub(crate) struct Write {
     /// Whether a replica has refused the delta for its content, for lack of space, or for the load of its sender.
     is_unfit: bool,
     stage: WriteStage,
+    /// Set with the response, if that must wait for a blocking read repair of this key.
+    pub(crate) read_after: Option<Box<Place>>,
 }
 
 /// How far a write has come. It never goes back.
@@ -168,6 +170,7 @@ impl Write {
             is_full: false,
             is_unfit: false,
             stage: WriteStage::Running,
+            read_after: None,
         })
     }
 
@@ -373,6 +376,10 @@ impl Write {
             QuorumVerdict::Reached => {
                 if let Some(author) = self.author.take() {
                     cx.hint_authors.give_back(&self.place, *author);
+                }
+                // Only now is the view final under which replicas have taken the write.
+                if cx.cluster.indexes_merged_values(&self.place) && !self.weak && self.fallbacks_count() == 0 {
+                    self.read_after = Some(Box::new(self.place.clone()));
                 }
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
                 let delta = match &self.payload {

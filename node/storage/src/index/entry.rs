@@ -8,7 +8,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{IndexId, KeyspaceId, Partition};
 use shoal_protocol::index::{IndexEntry, LOOKUP_BYTES_MAX, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX};
 use shoal_protocol::object::Object;
-use shoal_protocol::query::{IndexTerms, TermKey};
+use shoal_protocol::query::{IndexTerms, TermKey, TermRange};
 
 use super::IndexSpecs;
 use crate::key::{Extent, PARTITION_BYTES, RowKey, encode_partition, push_escaped, split_escaped, split_partition};
@@ -72,12 +72,14 @@ impl Section {
         entry
     }
 
-    /// Returns the range that a lookup requests, and that of the wild rows.
-    pub(crate) fn ranges(self, lookup: &PeerLookup, across: bool) -> [EntryRange; 2] {
+    /// Returns the range that a lookup requests, and that of the wild rows. Rows with additions are wild unless the index `is_merged`.
+    pub(crate) fn ranges(self, lookup: &PeerLookup, across: bool, is_merged: bool) -> [EntryRange; 2] {
         let own: &[u8] = if across { &[] } else { &lookup.collection };
         let before = |term: &[u8]| self.entry(across, term, own, &[]);
         let after = |term: &[u8]| before(&[term, &[0]].concat());
+        let prefixed = |term: &[u8]| [&lookup.prefix[..], term].concat();
         let bound = |IndexEntry { term, collection, key }: &IndexEntry| {
+            let term = &prefixed(term);
             if across || collection[..] == *own {
                 self.entry(across, term, collection, key)
             } else if collection[..] < *own {
@@ -87,11 +89,12 @@ impl Section {
             }
         };
 
-        let wild = TermKey::WILD.0;
-        let wild = EntryRange { from: before(&wild), to: after(&wild), reverse: false, count_max: WILD_COUNT_MAX };
-        let from = bound(&lookup.from).max(wild.to.clone());
+        let (first, last) = (TermKey::WILD, if is_merged { TermKey::WILD } else { TermKey::SUMMED });
+        let wild = EntryRange { from: before(&first.0), to: after(&last.0), reverse: false, count_max: WILD_COUNT_MAX };
+        let terms = TermRange::ALL;
+        let from = bound(&lookup.from).max(before(&terms.from));
         // No term begins with this byte.
-        let to = lookup.to.as_ref().map_or_else(|| before(&[u8::MAX]), bound).max(from.clone());
+        let to = lookup.to.as_ref().map_or_else(|| before(&prefixed(&[u8::MAX])), bound).max(from.clone());
         let count_max = lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize;
         [EntryRange { from, to, reverse: lookup.reverse, count_max }, wild]
     }
@@ -103,10 +106,17 @@ pub(crate) fn entries_of(specs: Option<&IndexSpecs>, row: &RowKey, object: Optio
     let ((collection, key), mut entries) = (row.names(), Vec::new());
     for (&index, spec) in specs.iter().filter(|(_, spec)| spec.covers(&collection)) {
         let section = Section { partition: row.partition(), keyspace: row.keyspace(), index };
-        let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of(object, &spec.path)).into_keys();
+        let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of_fields(object, &spec.paths)).into_keys();
         entries.extend(terms.iter().map(|term| section.entry(spec.across, &term.0, &collection, key)));
     }
     entries
+}
+
+/// Returns whether an entry marks a row with additions. A collection with the same bytes as the mark counts, too, which is safe.
+pub(crate) fn is_summed(entry: &[u8]) -> bool {
+    let Some((first, rest)) = entry.get(SECTION_BYTES..).and_then(split_escaped) else { return false };
+    let mark = TermKey::SUMMED.0;
+    first[..] == mark[..] || split_escaped(rest).is_some_and(|(second, _)| second[..] == mark[..])
 }
 
 pub(crate) fn decode(entry: &[u8], across: bool) -> Option<IndexEntry> {

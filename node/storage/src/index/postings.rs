@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
 
-use super::entry::{EntryRange, Section, entries_of, weight};
+use super::entry::{EntryRange, Section, entries_of, is_summed, weight};
+use super::whole_rows::WholeRows;
 use super::{IndexSpecs, IndexStats, Indexes};
 use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey};
@@ -34,6 +35,8 @@ struct PostingSizes {
     memory: usize,
     /// The number and the length of the postings of each index that has any.
     indexes: BTreeMap<(KeyspaceId, IndexId), [u64; 2]>,
+    /// The indexes that have had a posting of a row with additions.
+    summed: BTreeSet<(KeyspaceId, IndexId)>,
 }
 
 impl PostingSizes {
@@ -41,6 +44,9 @@ impl PostingSizes {
     fn count(&mut self, entry: &[u8], sign: isize) {
         self.memory = self.memory.saturating_add_signed(sign * memory(entry).cast_signed());
         let Some(Section { keyspace, index, .. }) = Section::of(entry) else { return };
+        if sign > 0 && is_summed(entry) {
+            self.summed.insert((keyspace, index));
+        }
         let [count, bytes] = self.indexes.entry((keyspace, index)).or_default();
         *count = count.saturating_add_signed(sign as i64);
         *bytes = bytes.saturating_add_signed((sign * entry.len().cast_signed()) as i64);
@@ -64,7 +70,12 @@ impl Postings {
 
     pub(crate) fn stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
         let [entries, bytes] = self.sizes.indexes.get(&(keyspace, index)).copied().unwrap_or_default();
-        IndexStats { entries, bytes, ..IndexStats::default() }
+        IndexStats { entries, bytes, has_sums: self.sizes.summed.contains(&(keyspace, index)), ..IndexStats::default() }
+    }
+
+    /// Returns how many indexes have had additions.
+    pub(super) fn summed_count(&self) -> usize {
+        self.sizes.summed.len()
     }
 
     pub(crate) fn last(&self, partition: Partition) -> Lsn {
@@ -88,7 +99,7 @@ impl Postings {
         first
     }
 
-    fn add(&mut self, key: &RowKey, entries: Vec<Vec<u8>>, lsn: Lsn) {
+    pub(super) fn add(&mut self, key: &RowKey, entries: Vec<Vec<u8>>, lsn: Lsn) {
         self.last.insert(key.partition(), lsn.max(self.last(key.partition())));
         let mut entries: Vec<Arc<[u8]>> = entries.into_iter().map(Arc::from).collect();
         entries.retain(|entry| self.entries.insert(Arc::clone(entry)));
@@ -103,7 +114,7 @@ impl Postings {
     }
 
     /// Replaces the postings of a key by sorted `entries`.
-    fn replace(&mut self, key: &RowKey, mut entries: Vec<Vec<u8>>, lsn: Lsn) {
+    pub(super) fn replace(&mut self, key: &RowKey, mut entries: Vec<Vec<u8>>, lsn: Lsn) {
         if let Some(posted) = self.keys.get_mut(key) {
             let is_old = |old: &mut Arc<[u8]>| entries.binary_search_by(|entry| entry[..].cmp(old)).is_err();
             for old in posted.entries.extract_if(.., is_old) {
@@ -145,7 +156,7 @@ impl Memtables {
         let bytes = entries.iter().map(Vec::len).sum();
         self.add_work(flush_debt(weight(&entries), 0));
         if credit.is_some_and(|credit| credit >= self.entries_bytes(key)) {
-            self.post_again(specs, key);
+            self.post_again(specs, key, false);
         } else {
             self.postings.add(key, entries, delta.lsn);
         }
@@ -153,7 +164,7 @@ impl Memtables {
     }
 
     /// Computes the postings of the next keys. Returns the last of them; `None` if no more are left.
-    pub(crate) fn backfill(&mut self, indexes: &Indexes, after: Option<RowKey>) -> Option<RowKey> {
+    pub(crate) fn backfill(&mut self, indexes: &Indexes, after: Option<RowKey>, whole: &mut WholeRows) -> Option<RowKey> {
         let bounds = (after.map_or(Unbounded, Excluded), Unbounded);
         let tables = self.tables().into_iter().flatten();
         let keys =
@@ -163,7 +174,9 @@ impl Memtables {
         for key in keys.collect::<BTreeSet<_>>() {
             work += BACKFILL_BYTES_MAX / BACKFILL_KEYS_MAX;
             if let Some(specs) = indexes.get(&key.keyspace()) {
-                work += self.post_again(specs, &key) + self.entries_bytes(&key);
+                // The postings of a whole row must stay until it is read again.
+                let keeps = whole.queue_older(specs, &key);
+                work += self.post_again(specs, &key, keeps) + self.entries_bytes(&key);
             }
             if work >= BACKFILL_BYTES_MAX {
                 return Some(key);
@@ -187,8 +200,8 @@ impl Memtables {
         self.unpost(keys.iter());
     }
 
-    /// Computes the postings of a key from the memtables, and returns their weight.
-    fn post_again(&mut self, specs: &IndexSpecs, key: &RowKey) -> usize {
+    /// Computes the postings of a key from the memtables, and returns their weight. They replace the present ones unless it `keeps` these.
+    fn post_again(&mut self, specs: &IndexSpecs, key: &RowKey, keeps: bool) -> usize {
         let (mut entries, mut lsn) = (Vec::new(), Lsn::default());
         for part in self.entries(key).into_iter().flatten() {
             entries.extend(entries_of(Some(specs), key, Some(&part.object())));
@@ -197,11 +210,11 @@ impl Memtables {
         entries.sort_unstable();
         entries.dedup();
         let weight = weight(&entries);
-        self.postings.replace(key, entries, lsn);
+        if keeps { self.postings.add(key, entries, lsn); } else { self.postings.replace(key, entries, lsn); }
         weight
     }
 
-    fn entries_bytes(&self, key: &RowKey) -> usize {
+    pub(super) fn entries_bytes(&self, key: &RowKey) -> usize {
         self.entries(key).into_iter().flatten().map(MemtableEntry::bytes).sum()
     }
 

@@ -157,7 +157,7 @@ impl Store {
     /// Returns when `sweep` must be called next.
     #[must_use]
     pub fn next_sweep(&self) -> Option<Instant> {
-        self.sweep_due().into_iter().chain(self.lookups.next_backfill()).min()
+        self.sweep_due().into_iter().chain(self.next_backfill()).min()
     }
 
     fn sweep_due(&self) -> Option<Instant> {
@@ -251,6 +251,7 @@ impl Store {
             self.progress.dropped();
             self.committed(ended.iter().chain(&rewritten));
             self.cache.forget(ended.iter().chain(&rewritten));
+            self.post_whole_rows(ended.iter().chain(&rewritten));
         }
         self.written.add(&written);
         self.written.add(&copied);

@@ -56,6 +56,7 @@ impl Store {
             keys.push(key);
         }
         self.loads.advance(out);
+        self.whole_rows_loaded(&keys, out);
 
         if !damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: damaged });

@@ -22,11 +22,11 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
-use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
+use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec, IndexStage};
 use shoal_protocol::object::{Conflict, Limits, Object};
 use shoal_protocol::time::Instant;
 
-use self::filter::{Filter, PATHS};
+use self::filter::{COMPOUNDS, Filter, PATHS};
 use self::hot::HotDocument;
 use self::ledger::{Document, Form, SKEW_MS_MAX, Window};
 use self::search::{Search, explain};
@@ -232,11 +232,13 @@ impl Application<'_> {
 
     fn change_index(&mut self) {
         let dice = &mut self.sim.world.dice;
-        let (space, path) = (dice.pick(&[0, 0, 1]), dice.pick(&PATHS));
+        let space = dice.pick(&[0, 0, 1]);
+        let paths = if dice.percent(35) { dice.pick(&COMPOUNDS).to_vec() } else { vec![dice.pick(&PATHS)] };
         let scopes = [("", true), ("", false), ("room", false)];
         let (collection, across) = if space == 0 { dice.pick(&scopes) } else { scopes[0] };
-        let name = format!("{path}-{collection}-{across}");
-        let spec = IndexSpec { collection: collection.into(), path: path.parse().expect("a path"), across };
+        let name = format!("{}-{collection}-{across}", paths.join("_"));
+let paths = paths.iter().map(|path| path.parse().expect("a path")).collect();
+        let spec = IndexSpec { collection: collection.into(), paths, across };
         let (request, event) = if dice.percent(65) {
             (IndexRequest::Create { name, spec }, "indexes created")
         } else {
@@ -265,10 +267,15 @@ impl Application<'_> {
             let is_wide = index.spec.across && self.must_read_keyspaces();
             let scope = if is_wide { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
             self.deadline = if is_wide { WIDE_DEADLINE } else { DEADLINE };
-            let order = PATHS.into_iter().find(|path| *path == index.spec.path.to_string());
+            let names = index.spec.paths.iter().map(ToString::to_string);
+            let paths: Vec<_> = names.filter_map(|name| PATHS.into_iter().find(|path| *path == name)).collect();
+            if paths.len() == 1 && index.stage == IndexStage::Merged {
+                self.sim.world.count("indexes with sums");
+            }
             let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
             let is_used = (0..TRIES_MAX).any(|_| {
-                let (scan, filter, number) = (scan.clone(), Filter { order, ..Filter::default() }, self.searches.len());
+                let filter = Filter::served_by(&mut self.sim.world.dice, &paths);
+let (scan, number) = (scan.clone(), self.searches.len());
                 self.searches.push(Search { scan, filter, counts: false, pages: Vec::new() });
                 self.post(ClientMessage::Hello, Awaited::Session);
                 self.ask(number);
@@ -392,6 +399,9 @@ impl Application<'_> {
         let (world, search) = (&mut self.sim.world, &self.searches[search]);
         if search.pages.last().is_some_and(|(_, before)| before.index.is_some() != page.index.is_some()) {
             world.count("cursors between index and scan");
+        }
+        if page.index.as_ref().is_some_and(|name| name.contains('_')) {
+            world.count("pages of a compound index");
         }
         let has_collections = search.scan.keyspace == self.sim.history.spaces[0].id;
         world.count(match (page.index.is_some(), &search.scan.scope) {

@@ -258,6 +258,8 @@ const QUERIES: &[&str] = &[
     "cursors between index and scan",
     "scanned pages of a collection",
     "scanned pages of a keyspace",
+    "pages of a compound index",
+    "indexes with sums",
     "indexed pages of a collection",
     "indexed pages across collections",
     "indexed pages under layout key",

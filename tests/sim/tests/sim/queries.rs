@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Scan, ScanScope,
+    ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, Scan, ScanScope,
 };
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::index::IndexSpec;
@@ -34,13 +34,24 @@ const WITHOUT_0: &[usize] = &[1, 2];
 const WITHOUT_1: &[usize] = &[0, 2];
 const BY_A: &str = r#"{"order": "a"}"#;
 
+fn index(paths: &[&str]) -> IndexSpec {
+    IndexSpec { collection: "room".into(), paths: paths.iter().map(|path| path.parse().unwrap()).collect(), across: false }
+}
+
 impl Replicas {
     fn new() -> Self {
+        Self::indexed(&["a"])
+    }
+
+    fn indexed(paths: &[&str]) -> Self {
         let mut stage = Stage::new(3);
         let spec =
             KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
         let keyspace = stage.create_as("app", spec);
-        stage.create_index("app", IndexSpec { collection: "room".into(), path: "a".parse().unwrap(), across: false });
+        stage.create_index("app", index(paths));
+        if paths.len() > 1 {
+            stage.pause(30);
+        }
         for node in ALL.iter() {
             stage.act(Act::Hush(*node, Talk::Repair));
         }
@@ -50,6 +61,7 @@ impl Replicas {
     /// Lets a write to `KEY.FIELD` arrive at these nodes. It has an actor of its own, and the latest date.
     fn write(&mut self, nodes: &[usize], at: &'static str, operation: Operation) -> &mut Self {
         self.writes_count += 1;
+        let is_addition = matches!(operation, Operation::CounterAdd { .. });
         let (key, field) = at.split_once('.').unwrap();
         let dot = Dot { actor: Actor(self.writes_count), n: 1 };
         let mint = Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None };
@@ -60,6 +72,10 @@ impl Replicas {
             let apply = ReplicaRequest::Apply { place, delta: delta.clone(), cause: ApplyCause::Write };
             let response = self.stage.request_as((node + 1) % 3, node, PeerRequest::Replica(apply));
             assert!(matches!(response, PeerResponse::Applied(_)), "{response:?}");
+            if is_addition {
+                // The first addition changes the view.
+                self.stage.pause(5);
+            }
         }
         self
     }
@@ -143,7 +159,39 @@ fn rows_with_equal_terms_are_all_found() -> bool {
     Replicas::new().put(ALL, "x.a", "1").put(ALL, "y.a", "1").find(BY_A) == "xy"
 }
 
+/// Node 0 misses one field, and node 1 the other. A text is written without a read before it.
+fn a_combination_of_two_writes_is_found() -> bool {
+    let mut replicas = Replicas::indexed(&["b", "a"]);
+    replicas.put(WITHOUT_0, "x.b", "1");
+    for node in ALL {
+        replicas.stage.act(Act::Hush(*node, Talk::Handoff));
+    }
+    replicas.stage.act(Act::Crash(1));
+    replicas.stage.pause(30);
+    let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };
+    let operation = Operation::MapUpdate { field: "a".into(), operation: Box::new(put) };
+    let place = Place { keyspace: replicas.keyspace, collection: "room".into(), key: "x".into() };
+    let operate = Operate { place, operation, context: None, w: None, quorum: None };
+    replicas.stage.send(0, DataRequest::Operate(operate)).unwrap();
+    replicas.stage.act(Act::Boot(1));
+    replicas.stage.pause(30);
+    replicas.stage.act(Act::Crash(2));
+    replicas.stage.pause(30);
+    replicas.find(r#"{"where": {"b": 1}, "order": "a"}"#) == "x"
+}
+
+/// The index has the entries 3 and 4, and anti-entropy cannot run.
+fn a_sum_from_before_the_repair_is_found() -> bool {
+    let mut replicas = Replicas::new();
+    replicas.write(WITHOUT_0, "x.a", Operation::CounterAdd { by: 3 });
+    replicas.write(WITHOUT_1, "x.a", Operation::CounterAdd { by: 4 });
+    replicas.stage.pause(10);
+    replicas.find(r#"{"where": {"a": 7}}"#) == "x"
+}
+
 scripts! {
+    a_write_ends_with_a_blocking_read_repair: a_combination_of_two_writes_is_found needs WritesEndWithRepair;
+    sums_are_wild_until_earlier_writes_are_repaired: a_sum_from_before_the_repair_is_found needs EarlierWritesAreRepaired;
     a_quorum_of_replicas_names_the_keys: a_missed_write_is_found needs QuorumNamesKeys;
     a_replica_that_catches_up_names_no_keys: a_write_is_found_beside_a_wiped_replica needs CaughtUpNamesKeys;
     a_named_key_is_read_from_a_quorum: a_replaced_value_is_not_found needs NamedKeysAreRead;

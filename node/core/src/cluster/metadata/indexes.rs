@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::COLLECTION_BYTES_MAX;
 use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, KeyspaceId};
-use shoal_protocol::index::{INDEXES_COUNT_MAX, Index, IndexSpec};
+use shoal_protocol::id::{Actor, IndexId, KeyspaceId, LayoutId, NodeId};
+use shoal_protocol::index::{INDEXES_COUNT_MAX, Index, IndexSpec, IndexStage};
 
 use super::ClusterMetadata;
 use super::keyspaces::KeyspaceTable;
@@ -40,6 +41,54 @@ pub(super) struct IndexTable {
     /// The time of each store's last change.
     seen: BTreeMap<Actor, u64>,
     definitions: BTreeSet<IndexDefinition>,
+    /// The definitions that are not plain, by their stamps.
+    repairs: BTreeMap<(u64, Actor), IndexRepair>,
+}
+
+/// Names one definition of an index. An index that is dropped and created again has another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DefinitionId {
+    keyspace: KeyspaceId,
+    stamp: (u64, Actor),
+}
+
+/// The evidence that takes an index from `IndexStage::Repairing` to `Merged`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexRepair {
+    /// The nodes that refuse the writes of coordinators which do not know the stage.
+    pub fenced: BTreeSet<NodeId>,
+    /// The nodes that have all earlier writes of their partitions in a layout.
+    pub repaired: BTreeSet<(LayoutId, NodeId)>,
+    /// Whether these were enough. The sets are then empty.
+    pub is_done: bool,
+}
+
+impl IndexRepair {
+    fn join(&mut self, other: &Self) {
+        if self.is_done || other.is_done {
+            *self = Self { is_done: true, ..Self::default() };
+        } else {
+            self.fenced.extend(&other.fenced);
+            self.repaired.extend(&other.repaired);
+        }
+    }
+}
+
+impl KeyspaceTable {
+    /// Adds evidence, unless its definition was dropped. Returns whether it was new.
+    pub(super) fn note_index_repair(&mut self, id: DefinitionId, news: &IndexRepair) -> bool {
+        let Some(table) = self.records.get_mut(&id.keyspace).map(|record| &mut record.indexes) else { return false };
+        let before = table.repairs.get(&id.stamp).cloned();
+        table.repairs.entry(id.stamp).or_default().join(news);
+        table.prune_repairs();
+        table.repairs.get(&id.stamp) != before.as_ref()
+    }
+
+    /// Returns the part of a view that says which writes end with a read. It is empty if none does.
+    pub(super) fn index_fence(&self) -> Vec<u8> {
+        let stamps = self.records.iter().flat_map(|(id, record)| record.indexes.repairs.keys().map(move |at| (id, at)));
+        stamps.flat_map(|stamp| codec::encode(&stamp).to_vec()).collect()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +105,19 @@ impl ClusterMetadata {
         self.copies.indexes.get(&keyspace).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the oldest definition of an index, and its evidence unless the index is plain.
+    pub(crate) fn index_repair(&self, keyspace: KeyspaceId, index: &Index) -> Option<(DefinitionId, Option<&IndexRepair>)> {
+        let table = &self.copies.durable.keyspaces.records.get(&keyspace)?.indexes;
+        let stamp = table.definitions.iter().find(|one| one.spec == index.spec)?.stamp;
+        Some((DefinitionId { keyspace, stamp }, table.repairs.get(&stamp)))
+    }
+
+    /// Returns the stages of all indexes that are not plain.
+    pub(crate) fn index_stages(&self) -> BTreeMap<(KeyspaceId, IndexId), IndexStage> {
+        let all = self.all_indexes().iter().flat_map(|(id, all)| all.iter().map(move |one| ((*id, one.id), one.stage)));
+        all.filter(|(_, stage)| *stage != IndexStage::Plain).collect()
+    }
+
     pub(crate) const fn all_indexes(&self) -> &BTreeMap<KeyspaceId, Vec<Index>> {
         &self.copies.indexes
     }
@@ -69,6 +131,20 @@ impl IndexTable {
         for (&store, &time) in &other.seen {
             self.seen.entry(store).and_modify(|own| *own = time.max(*own)).or_insert(time);
         }
+        for (stamp, repair) in &other.repairs {
+            self.repairs.entry(*stamp).or_default().join(repair);
+        }
+        self.prune_repairs();
+    }
+
+    fn prune_repairs(&mut self) {
+        self.repairs.retain(|stamp, _| self.definitions.iter().any(|one| one.stamp == *stamp));
+    }
+
+    /// Returns the latest stage of the definitions with this `spec`, which share their entries.
+    fn stage(&self, spec: &IndexSpec) -> IndexStage {
+        let repairs = self.definitions.iter().filter(|one| one.spec == *spec).filter_map(|one| self.repairs.get(&one.stamp));
+        repairs.map(|one| if one.is_done { IndexStage::Merged } else { IndexStage::Repairing }).max().unwrap_or_default()
     }
 
     /// Returns the indexes that count, in the order of their names.
@@ -76,7 +152,7 @@ impl IndexTable {
         let mut names = BTreeSet::new();
         let oldest = self.definitions.iter().filter(|one| names.insert(&one.name)).take(INDEXES_COUNT_MAX);
         let mut indexes: Vec<_> =
-            oldest.map(|one| Index { id: one.spec.id(), name: one.name.clone(), spec: one.spec.clone() }).collect();
+            oldest.map(|one| Index { id: one.spec.id(), name: one.name.clone(), spec: one.spec.clone(), stage: self.stage(&one.spec) }).collect();
         indexes.sort_by(|a, b| a.name.cmp(&b.name));
         indexes
     }
@@ -122,20 +198,22 @@ impl IndexCommand {
                     "an index with `across` or under layout `key` covers its whole keyspace; name no collection".into(),
                 ));
             }
-            if spec.path.is_key() {
-                return Err(bad("`__key__` needs no index, because rows are stored in its order".into()));
-            }
+            spec.check()?;
             within("collection", spec.collection.len(), COLLECTION_BYTES_MAX)?;
             table.admit(name, spec)?;
             if !table.has(name, spec) {
                 within("cluster_indexes", all_count + 1, CLUSTER_COUNT_MAX)?;
                 // A slice would keep the client's whole frame in memory.
                 let spec = IndexSpec { collection: spec.collection.to_vec().into(), ..spec.clone() };
+                if spec.paths.len() > 1 {
+                    table.repairs.insert((time, self.store), IndexRepair::default());
+                }
                 table.definitions.insert(IndexDefinition { stamp: (time, self.store), name: name.clone(), spec });
             }
         } else if table.definitions.extract_if(.., |one| one.name == *name).count() == 0 {
             return Err(bad(format!("the keyspace `{}` has no index `{name}`; see `shoal index list`", record.name)));
         }
+        table.prune_repairs();
         table.seen.insert(self.store, time);
         Ok(IndexChange { command: self, time })
     }
@@ -161,6 +239,7 @@ impl IndexChange {
             (Err(_), true) if !is_over => None,
             (Err(conflict), _) => {
                 table.definitions.retain(|one| one.stamp != (self.time, *store));
+                table.prune_repairs();
                 Some(Err(conflict))
             }
         }

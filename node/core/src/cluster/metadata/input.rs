@@ -6,6 +6,7 @@ use shoal_protocol::id::{Actor, LayoutId, MetadataId, NodeId, ReplicationClass, 
 use shoal_protocol::layout::NodeRole;
 
 use super::changes::{KeyspaceCall, KeyspaceResult};
+use super::indexes::{DefinitionId, IndexRepair};
 use super::intents::IntentCall;
 use super::layouts::StoresId;
 use super::stability::Stability;
@@ -84,6 +85,8 @@ pub enum MetadataInput {
     Retire { layout: LayoutId },
     /// A day has begun, this store has made progress with it, or the horizon has moved.
     Stability(Box<Stability>),
+    /// An index needs merged values, or their repair has made progress.
+    Index(DefinitionId, Box<IndexRepair>),
     /// The state of a `Persist` is on stable storage.
     Persisted {
         /// The version from the effect.

@@ -109,14 +109,14 @@ impl MetadataState {
     }
 
     /// Returns the fingerprint of everything that decides where data is: layouts, votes, retirements,
-    /// incarnations, the horizon. It leaves out the evidence of rebalancing, which changes often and has no effect
+    /// incarnations, the horizon; and of the indexes that writes must know. It leaves out the evidence of rebalancing, which changes often and has no effect
     /// until a layout is retired.
     #[must_use]
     pub fn view(&self) -> ViewId {
         let Self { founding, layouts, retired, incarnations, given_up, stability, .. } = self.clone();
         let stability = Stability { horizon: stability.horizon, ..Stability::default() };
         let view = Self { founding, layouts, retired, incarnations, given_up, stability, ..Self::default() };
-        ViewId(fingerprint(&view.encode()))
+        ViewId(fingerprint(&[view.encode(), self.keyspaces.index_fence()].concat()))
     }
 
     /// Returns the fingerprint of the whole state.

@@ -5,7 +5,7 @@ mod rows;
 
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
 use shoal_protocol::conditional::Ballot;
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, PeerLookup};
 use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::{PeerScan, RowSummary};
 use shoal_protocol::query::{IndexTerms, QueryForm};
@@ -79,16 +79,16 @@ impl Cluster {
 
     /// Indexes the present rows of the whole keyspace.
     fn index(&mut self, path: &str, across: bool) {
-        let spec = IndexSpec { collection: Bytes::new(), path: path.parse().unwrap(), across };
+        let spec = IndexSpec { collection: Bytes::new(), paths: vec![path.parse().unwrap()], across };
         for (partition, rows) in &self.rows {
             for ((collection, key), object) in rows {
-                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.path).into_keys().into_iter();
+                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.paths[0]).into_keys().into_iter();
                 let entries =
                     terms.map(|term| IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() });
                 self.entries.entry((path.into(), *partition)).or_default().extend(entries);
             }
         }
-        self.scene.indexes.entry(place().keyspace).or_default().push(Index { id: spec.id(), name: path.into(), spec });
+        self.scene.indexes.entry(place().keyspace).or_default().push(Index { id: spec.id(), name: path.into(), spec, stage: IndexStage::Plain });
     }
 
     fn page(&mut self, find: &Find) -> Result<Page, RequestError> {

@@ -1,6 +1,6 @@
 //! Read repair: updates the replicas that a read has found to be stale (Dynamo §5).
 //!
-//! Shape: each stale replica gets a delta with what it lacks. The client's response does not wait for that.
+//! Shape: each stale replica gets a delta with what it lacks. Only a `blocking` read waits for that.
 //! Source: docs/design/requests.md#reads.
 
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
@@ -36,7 +36,13 @@ impl Read {
                 *shown = digest;
                 let place = self.place.clone();
                 tracing::debug!(%node, partition = ?self.partition, bytes = delta.len(), "sending a read repair");
-                cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
+                let request = ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair };
+                if let Some(repairs) = self.blocking.as_mut().filter(|_| !self.responded) {
+                    repairs.in_flight.push(*node);
+                    cx.send_request(*node, request);
+                } else {
+                    cx.notify(*node, request);
+                }
             }
         }
         if known.iter().all(|(known, _)| *known != digest) {

@@ -4,6 +4,7 @@
 //! reads any row, and gives way to the next plan if they are too many. Source: docs/design/queries.md#plans.
 //! Invariants: all plans give the same rows. No plan lists entries of collections that the client may not read.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -12,10 +13,10 @@ use shoal_protocol::address::{KEY_BYTES_MAX, Place};
 use shoal_protocol::id::{PARTITIONS_COUNT, Partition};
 use shoal_protocol::index::{Index, IndexEntry, PeerLookup};
 use shoal_protocol::peer::{PeerScan, ReplicaRequest, Summarize};
-use shoal_protocol::query::{TermKey, TermRange};
+use shoal_protocol::query::{FieldPath, TermKey, TermRange};
 use shoal_protocol::time::WallTime;
 
-use super::EXAMINED_ROWS_MAX;
+use super::{EXAMINED_ROWS_MAX, compound};
 use super::keys::successor;
 use super::selection::{Position, Selection};
 
@@ -36,6 +37,8 @@ pub(super) struct QueryPlan {
 #[derive(Clone, Debug)]
 pub(super) struct IndexAccess {
     pub(super) index: Index,
+    /// See `PeerLookup::prefix`.
+    prefix: Bytes,
     pub(super) ranges: Vec<TermRange>,
 }
 
@@ -71,7 +74,7 @@ impl QueryPlan {
         let mut usable: Vec<&Index> = indexes.iter().filter(|index| is_usable(selection, rights, index)).collect();
         usable.sort_by_key(|index| index.spec.across);
         let mut plans: Vec<Self> = usable.into_iter().filter_map(|index| Self::by_index(selection, index)).collect();
-        plans.sort_by_key(|plan| (!plan.is_ordered, !plan.ranges().iter().all(is_one_term)));
+        plans.sort_by_key(|plan| (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().iter().all(is_one_term)));
 
         // A plan that must sort all its rows is the last resort before `needs_index`.
         let probe = |plan: &Self, count| Self { probe_max: Some(count), ..plan.clone() };
@@ -83,12 +86,18 @@ impl QueryPlan {
 
         // The first of these needs no probe, because it runs if no other index is selective.
         let others = plans.iter().skip(full.len().min(1)).filter(|plan| plan.ranges() != [TermRange::ALL]);
-        others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).chain(full).collect()
+        // An index of some of its fields cannot be more selective. It serves only while that one is being built.
+        let first = full.first().map_or(&[][..], Self::paths);
+        let is_within = |plan: &Self| first.len() > 1 && plan.paths().iter().all(|path| first.contains(path));
+        let (late, early): (Vec<_>, Vec<_>) = others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).partition(is_within);
+        let mut full = full.into_iter();
+        early.into_iter().chain(full.next()).chain(late).chain(full).collect()
     }
 
     fn by_index(selection: &Selection, index: &Index) -> Option<Self> {
-        let has_order = selection.query.order_path() == Some(&index.spec.path);
-        let mut ranges = selection.query.ranges(&index.spec.path);
+        let (prefix, path) = compound::split(&selection.query, &index.spec)?;
+        let has_order = selection.query.order_path() == Some(path);
+        let mut ranges = selection.query.ranges(path);
         if !has_order && ranges == [TermRange::ALL] {
             return None;
         }
@@ -97,7 +106,11 @@ impl QueryPlan {
         }
         let by_key = Self::by_rows(selection).by_key && !(has_order && selection.after.is_none());
         let is_ordered = if by_key { ranges.iter().all(is_one_term) } else { has_order };
-        Some(Self { index: Some(IndexAccess { index: index.clone(), ranges }), by_key, is_ordered, probe_max: None })
+        Some(Self { index: Some(IndexAccess { index: index.clone(), prefix, ranges }), by_key, is_ordered, probe_max: None })
+    }
+
+    fn paths(&self) -> &[FieldPath] {
+        self.index.as_ref().map_or(&[], |access| &access.index.spec.paths)
     }
 
     fn ranges(&self) -> &[TermRange] {
@@ -135,7 +148,7 @@ impl QueryPlan {
         portion: Portion,
     ) -> ReplicaRequest {
         let mut after = after.or(selection.after.as_ref().filter(|_| self.is_ordered)).map(|after| after.entry.clone());
-        let Some(IndexAccess { index, ranges }) = &self.index else {
+        let Some(IndexAccess { index, prefix, ranges }) = &self.index else {
             return ReplicaRequest::Scan(Box::new(scan_request(selection, list, after, portion)));
         };
 
@@ -153,6 +166,7 @@ impl QueryPlan {
             partition: list.partition,
             keyspace: selection.scan.keyspace,
             index: index.id,
+            prefix: prefix.clone(),
             collection: selection.collection.clone().unwrap_or_default(),
             to: Some(to.max(from.clone())),
             from,
@@ -169,7 +183,7 @@ fn is_usable(selection: &Selection, rights: &Rights, index: &Index) -> bool {
     spec.covers(collection) && (!spec.across || rights.check(Right::Read, &selection.info.name, None).is_ok())
 }
 
-fn is_one_term(range: &TermRange) -> bool {
+pub(super) fn is_one_term(range: &TermRange) -> bool {
     TermKey::split(&range.from).is_some_and(|(_, rest)| rest.is_empty())
         && TermRange::of(&TermKey(range.from.clone())) == *range
 }

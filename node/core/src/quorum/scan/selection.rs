@@ -181,7 +181,7 @@ impl Selection {
     /// Returns the error for a query that has too many rows to sort.
     pub(super) fn needs_index(&self, obstacle: IndexObstacle) -> RequestError {
         if obstacle == IndexObstacle::Wild {
-            let reason = "too many documents have a counter or more than 256 values in this field, and no index can \
+            let reason = "too many documents have more than 256 values in this field, and no index can \
                           sort those; order by a field with a plain value";
             return RequestError::BadQuery { place: "order".into(), reason: reason.into() };
         }

@@ -10,7 +10,7 @@ mod building;
 mod lookup;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use redb::ReadableTableMetadata;
@@ -20,7 +20,7 @@ use shoal_protocol::object::Object;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::index::entry::{Section, entries_of, weight};
+use crate::index::entry::{Section, entries_of, is_summed, weight};
 use crate::index::{IndexSpecs, Indexes};
 use crate::key::{Extent, RowKey, successor};
 use crate::row::{SealedKind, seal, unseal};
@@ -41,6 +41,8 @@ pub(super) struct SectionHeader {
     rows_count: u64,
     entries_count: u64,
     bytes: u64,
+    /// Whether any row has had additions to the field.
+    has_sums: bool,
 }
 
 /// The sections in a part of the table.
@@ -164,12 +166,15 @@ impl RowTables<'_> {
             rest.first().map_or(Ok(()), |entry| self.remove_index_stray(entry))?;
         }
 
+        let summed: BTreeSet<_> = added.iter().filter(|entry| is_summed(entry)).map(|entry| Section::of(entry)).collect();
         for (section, [entries_count, bytes]) in growth {
-            if let Some(section) = section.filter(|_| (entries_count, bytes) != (0, 0))
+            let has_sums = summed.contains(&section);
+            if let Some(section) = section.filter(|_| has_sums || (entries_count, bytes) != (0, 0))
                 && let Some(mut header) = SectionHeader::read(&self.indexes, section)?
             {
                 header.entries_count = header.entries_count.saturating_add_signed(entries_count);
                 header.bytes = header.bytes.saturating_add_signed(bytes);
+                header.has_sums |= has_sums;
                 self.put_header(section, &header)?;
             }
         }
@@ -201,15 +206,15 @@ impl RowTables<'_> {
     }
 
     fn put_header(&mut self, section: Section, header: &SectionHeader) -> Result<(), StoreFailure> {
-        let (key, SectionHeader { spec, next, rows_count, entries_count, bytes }) = (section.prefix(), header);
-        let body = codec::encode(&(spec, next, rows_count, entries_count, bytes));
+        let (key, SectionHeader { spec, next, rows_count, entries_count, bytes, has_sums }) = (section.prefix(), header);
+        let body = codec::encode(&(spec, next, rows_count, entries_count, bytes, has_sums));
         self.indexes.insert(&key, &seal(SealedKind::Index, &key, &[&body])).map(drop).map_err(failed)
     }
 }
 
 impl SectionHeader {
     fn new(spec: &IndexSpec, next: Option<Bytes>) -> Self {
-        Self { spec: spec.clone(), next, rows_count: 0, entries_count: 0, bytes: 0 }
+        Self { spec: spec.clone(), next, rows_count: 0, entries_count: 0, bytes: 0, has_sums: false }
     }
 
     fn read(table: &impl ReadPairs, section: Section) -> Result<Option<Self>, StoreFailure> {
@@ -219,9 +224,9 @@ impl SectionHeader {
 
     /// Returns `None` for an entry, whose body is empty.
     fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
-        let (spec, next, rows_count, entries_count, bytes) =
+        let (spec, next, rows_count, entries_count, bytes, has_sums) =
             codec::decode(unseal(SealedKind::Index, key, sealed)?).ok()?;
-        Some(Self { spec, next, rows_count, entries_count, bytes })
+        Some(Self { spec, next, rows_count, entries_count, bytes, has_sums })
     }
 }
 

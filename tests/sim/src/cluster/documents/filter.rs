@@ -32,6 +32,13 @@ impl Filter {
     pub(super) fn draw(dice: &mut Dice) -> Self {
         let order = dice.percent(50).then(|| dice.pick(&PATHS));
         let mut filter = Self { order, reverse: dice.percent(40), ..Self::default() };
+        if dice.percent(30) {
+            let paths = dice.pick(&COMPOUNDS);
+            filter = Self { reverse: filter.reverse, ..Self::served_by(dice, paths) };
+            if dice.percent(70) {
+                return filter;
+            }
+        }
         for _ in 0..dice.pick(&[0, 1, 1, 1, 2]) {
             let operator = dice.pick(&["eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "ne", "exists"]);
             let operand = match operator {
@@ -43,6 +50,12 @@ impl Filter {
             filter.conditions.entry(dice.pick(&PATHS)).or_default().insert(operator, operand);
         }
         filter
+    }
+
+    /// Draws a query for an index of these paths.
+    pub(super) fn served_by(dice: &mut Dice, paths: &[&'static str]) -> Self {
+        let conditions = paths.iter().rev().skip(1).map(|path| (*path, BTreeMap::from([("eq", draw_scalar(dice))])));
+        Self { conditions: conditions.collect(), order: paths.last().copied(), reverse: false }
     }
 
     pub(super) fn query(&self) -> Query {
@@ -143,5 +156,7 @@ pub(super) fn draw_scalar(dice: &mut Dice) -> Value {
 
 /// The paths of conditions, orders and indexes. `a` is drawn most often, because it has all types.
 pub(super) const PATHS: [&str; 4] = ["a", "a", "b", "m.c"];
+/// The paths of compound indexes.
+pub(super) const COMPOUNDS: [&[&str]; 4] = [&["b", "a"], &["b", "a"], &["a", "m.c"], &["b", "m.c", "a"]];
 /// Texts are sorted by so many of their first bytes.
 const ORDERED_BYTES: usize = 1_024;

@@ -18,7 +18,7 @@ impl World {
         let keyspace = *self.metadata(0).keyspaces().keys().next().unwrap();
         for (node, (name, path)) in commands.iter().enumerate() {
             let spec =
-                FieldPath::parse(path).ok().map(|path| IndexSpec { collection: Bytes::new(), path, across: false });
+                FieldPath::parse(path).ok().map(|path| IndexSpec { collection: Bytes::new(), paths: vec![path], across: false });
             let command = IntentCommand::Index(IndexCommand {
                 keyspace,
                 name: (*name).into(),
@@ -35,7 +35,7 @@ impl World {
     fn paths(&self) -> Vec<String> {
         self.assert_equal();
         let indexes = self.metadata(0).keyspaces().keys().flat_map(|id| self.metadata(0).indexes(*id));
-        indexes.map(|index| index.spec.path.to_string()).collect()
+        indexes.map(|index| index.spec.paths[0].to_string()).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod building;
 
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, PeerLookup, WILD_COUNT_MAX};
 use shoal_protocol::object::Totals;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::query::{FieldPath, Term};
@@ -15,7 +15,7 @@ use crate::{LookedUp, ReadEffect, RepairEvent, RowsEffect, ScrubRequest, Store, 
 
 /// Returns an index of the field `a`: across the keyspace, or in the collection `c`.
 fn spec(across: bool) -> IndexSpec {
-    IndexSpec { collection: if across { "" } else { "c" }.into(), path: FieldPath::parse("a").unwrap(), across }
+    IndexSpec { collection: if across { "" } else { "c" }.into(), paths: vec![FieldPath::parse("a").unwrap()], across }
 }
 
 /// Returns one index for each of the low four bits.
@@ -188,7 +188,7 @@ fn key(name: &str) -> RowKey {
 
 pub(super) fn lookup(across: bool) -> PeerLookup {
     let (partition, keyspace, index, from) = (partition(0), keyspace(false), spec(across).id(), IndexEntry::default());
-    PeerLookup { partition, keyspace, index, collection: "c".into(), from, to: None, reverse: false, entries_max: 20 }
+    PeerLookup { partition, keyspace, index, collection: "c".into(), prefix: bytes::Bytes::new(), from, to: None, reverse: false, entries_max: 20 }
 }
 
 fn increment() -> Operation {
@@ -315,13 +315,22 @@ fn counters_and_long_arrays_are_wild_until_there_are_too_many() {
     rig.put("c/array", Vec::from_iter(0..257));
     assert_eq!(rig.wild_count(), Some(2));
     rig.flush();
-    assert_eq!(rig.named().unwrap(), "");
+    assert_eq!(rig.named().unwrap(), "counter");
     for number in 2..WILD_COUNT_MAX {
         rig.apply(&format!("c/{number}"), &increment());
     }
     assert_eq!(rig.wild_count(), Some(WILD_COUNT_MAX));
     rig.apply("c/last", &increment());
     assert_eq!(rig.wild_count(), None);
+
+    rig.flush();
+    let stages = |stage| [((keyspace(false), spec(false).id()), stage)].into();
+    rig.store.set_index_stages(&stages(IndexStage::Repairing));
+    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
+    rig.store.set_index_stages(&stages(IndexStage::Merged));
+    assert_eq!(rig.wild_count(), Some(1), "only the array is left");
+    rig.apply("c/last", &increment());
+    assert_eq!(rig.wild_count(), Some(2), "a delta is wild until its row is loaded");
 }
 
 #[test]

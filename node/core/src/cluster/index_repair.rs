@@ -1,0 +1,123 @@
+//! Repairs the writes from before an index needed merged values, with the evidence and the quorums of rebalancing.
+//!
+//! Shape: a node that has stored the new stage is *fenced*. It is *repaired* when it has run anti-entropy on each of its partitions
+//! with P fenced holders, itself included. When S holders of each partition are repaired, any node ends the repair.
+//! Source: docs/design/queries.md#compound-indexes-and-sums.
+//! Invariant: only exchanges count that began after the fence of their peer, under a single layout.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_protocol::id::{LayoutId, NodeId, Partition, ReplicationClass};
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use super::metadata::{DefinitionId, IndexRepair};
+use super::ring::{Rings, partitions};
+
+/// This node's anti-entropy exchanges for all pending indexes.
+#[derive(Debug, Default)]
+pub(crate) struct IndexExchanges {
+    /// The indexes that the exchanges count for, each with the layout and the fenced nodes at their beginning.
+    basis: BTreeMap<DefinitionId, (LayoutId, BTreeSet<NodeId>)>,
+    /// For each unfinished partition, how many more peers it needs, and which can serve.
+    left: BTreeMap<Partition, (usize, BTreeSet<NodeId>)>,
+    request_at: Instant,
+}
+
+pub(crate) struct IndexRepairView<'a> {
+    pub(crate) now: Instant,
+    pub(crate) me: NodeId,
+    pub(crate) rings: &'a Rings,
+    /// Whether this node has all that it has acknowledged.
+    pub(crate) is_complete: bool,
+    pub(crate) pending: Vec<PendingIndex<'a>>,
+}
+
+/// An index that needs merged values, and does not list them yet.
+pub(crate) struct PendingIndex<'a> {
+    pub(crate) id: DefinitionId,
+    pub(crate) class: ReplicationClass,
+    /// `None` while the durable cluster metadata calls it plain.
+    pub(crate) evidence: Option<&'a IndexRepair>,
+}
+
+pub(crate) enum IndexRepairEffect {
+    Attest(DefinitionId, IndexRepair),
+    RestartAntiEntropy,
+    AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
+}
+
+impl IndexExchanges {
+    /// Returns this node's next steps.
+    pub(crate) fn advance(&mut self, view: &IndexRepairView<'_>) -> Vec<IndexRepairEffect> {
+        let (mut out, mut basis) = (Vec::new(), BTreeMap::new());
+        for &PendingIndex { id, class, evidence } in &view.pending {
+            let layout = view.rings.target().layout().id();
+            // Others see an attestation only when it is durable here, and then it fences this node.
+            let Some(evidence) = evidence.filter(|evidence| evidence.fenced.contains(&view.me)) else {
+                out.push(IndexRepairEffect::Attest(id, IndexRepair { fenced: [view.me].into(), ..IndexRepair::default() }));
+                continue;
+            };
+            if !view.rings.older().is_empty() {
+                continue;
+            }
+            let is_repaired = |node: &NodeId| evidence.repaired.contains(&(layout, *node));
+            let needed = view.rings.target().numbers(class).syncs();
+            if partitions(class).all(|partition| view.rings.each_owner(partition).filter(is_repaired).count() >= needed) {
+                out.push(IndexRepairEffect::Attest(id, IndexRepair { is_done: true, ..IndexRepair::default() }));
+            } else if view.is_complete && !is_repaired(&view.me) {
+                basis.insert(id, (layout, evidence.fenced.clone()));
+            }
+        }
+
+        if basis != self.basis {
+            self.basis = basis;
+            self.begin(view);
+            out.extend((!self.left.is_empty()).then_some(IndexRepairEffect::RestartAntiEntropy));
+        }
+        if self.left.is_empty() {
+            for (id, (layout, _)) in &self.basis {
+                let news = IndexRepair { repaired: [(*layout, view.me)].into(), ..IndexRepair::default() };
+                out.push(IndexRepairEffect::Attest(*id, news));
+            }
+        } else if self.request_at <= view.now {
+            self.request_at = view.now + EXCHANGE_RETRY;
+            let mut wanted = BTreeMap::<NodeId, BTreeSet<Partition>>::new();
+            for (partition, (_, peers)) in &self.left {
+                for peer in peers {
+                    wanted.entry(*peer).or_default().insert(*partition);
+                }
+            }
+            out.push(IndexRepairEffect::AntiEntropy(wanted));
+        }
+        out
+    }
+
+    /// Notes a clean walk of a partition. Returns whether it was the last one.
+    pub(crate) fn exchanged(&mut self, partition: Partition, with: NodeId) -> bool {
+        let Some((needed, peers)) = self.left.get_mut(&partition) else { return false };
+        *needed -= usize::from(peers.remove(&with));
+        if *needed == 0 {
+            self.left.remove(&partition);
+        }
+        self.left.is_empty()
+    }
+
+    fn begin(&mut self, view: &IndexRepairView<'_>) {
+        (self.left, self.request_at) = (BTreeMap::new(), view.now);
+        let is_source = |node: &NodeId| *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(node));
+        for index in view.pending.iter().filter(|index| self.basis.contains_key(&index.id)) {
+            let needed = view.rings.target().numbers(index.class).pulls().saturating_sub(1);
+            if needed == 0 || Rule::EarlierWritesAreRepaired.is_broken() {
+                continue;
+            }
+            for partition in partitions(index.class).filter(|partition| view.rings.is_owner(view.me, *partition)) {
+                self.left.insert(partition, (needed, view.rings.each_owner(partition).filter(is_source).collect()));
+            }
+        }
+    }
+}
+
+/// Time after which the missing exchanges are requested again, as in tombstone GC.
+const EXCHANGE_RETRY: Duration = Duration::from_secs(10);
