@@ -279,7 +279,7 @@ pub struct Written {
     pub fallbacks: u8,
     /// Sealed context of the delta. A read with it as `min_ctx` includes this write.
     pub context: EncodedContext,
-    /// Whether fewer acknowledgements were requested than the keyspace's `w`.
+    /// Whether fewer acknowledgements were requested than the keyspace's `w`, or if an index may not list a sloppy write yet.
     pub weak: bool,
     /// The latest date of the values in the delta.
     pub hlc: Hlc,

@@ -3,8 +3,8 @@
 //! Source: docs/design/layouts.md. Failure detection is in the crate `shoal_gossip`.
 
 pub(crate) mod directory_check;
-pub(crate) mod index_repair;
 pub(crate) mod groups;
+pub(crate) mod index_repair;
 pub mod issuers;
 pub mod metadata;
 pub mod quotas;

@@ -426,11 +426,13 @@ impl Node {
         }
         if self.tombstone_gc.next_deadline() <= now.instant {
             self.follow_clocks(now.instant);
-            self.run_index_repair(now, out);
             self.run_gc(now, crate::gc::Input::Changed, out);
         }
         self.advance_lookups(now, out);
         self.advance_quotas(now.instant, out);
+        if self.repairs.indexes.check_at.take_if(|at| *at <= now.instant).is_some() {
+            self.run_index_repair(now, out);
+        }
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::report::Input::Tick, out);
         }

@@ -67,7 +67,7 @@ impl Task {
             Self::GroupFetch(task) => task.start(cx),
             Self::Numbered(task) => task.read(cx),
             Self::ReadAfterWrite(task) => task.read(cx),
-Self::ReadThenWrite(task) => task.read(cx),
+            Self::ReadThenWrite(task) => task.read(cx),
             Self::Restamping(task) => task.propose(cx),
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
         }
@@ -83,7 +83,7 @@ Self::ReadThenWrite(task) => task.read(cx),
             Self::GroupFetch(task) => task.on_result(cx, result),
             Self::Numbered(task) => task.on_result(cx, result),
             Self::ReadAfterWrite(task) => task.on_result(cx, result),
-Self::ReadThenWrite(task) => task.on_result(cx, result),
+            Self::ReadThenWrite(task) => task.on_result(cx, result),
             Self::Restamping(task) => task.on_result(cx, result),
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
         }

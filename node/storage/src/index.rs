@@ -139,7 +139,9 @@ impl Store {
             IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
         });
         stats.add(&self.memtables.postings.stats(keyspace, index));
-        stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)) || self.lookups.whole.is_pending(keyspace, index));
+        stats.rows_left += u64::from(
+            self.lookups.backfilling.contains(&(keyspace, index)) || self.lookups.whole.is_pending(keyspace, index),
+        );
         stats
     }
 
@@ -171,7 +173,15 @@ impl Store {
         self.lookups.count += 1;
         let id = LookupId(self.lookups.count);
         let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
-        let request = LookupRequest { id, section, across: spec.across, prefix_bytes: lookup.prefix.len(), is_unsettled, ranges, lsn: postings.last(partition) };
+        let request = LookupRequest {
+            id,
+            section,
+            across: spec.across,
+            prefix_bytes: lookup.prefix.len(),
+            is_unsettled,
+            ranges,
+            lsn: postings.last(partition),
+        };
         out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
         Ok(id)
     }

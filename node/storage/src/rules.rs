@@ -228,8 +228,8 @@ impl Rule {
         Self::OwnPositionOnly,
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
-Self::WritesEndWithRepair,
-Self::EarlierWritesAreRepaired,
+        Self::WritesEndWithRepair,
+        Self::EarlierWritesAreRepaired,
         Self::DifferingSummariesAreRead,
         Self::IndexesAreBuilt,
     ];

@@ -170,6 +170,7 @@ impl Counter {
     }
 
     /// Returns the sum of the cells, limited to the range of `i64`.
+    #[cfg(test)]
     pub(crate) fn value(&self) -> i64 {
         held(self.cells.values().map(Cell::balance).sum())
     }

@@ -170,8 +170,17 @@ impl Rig {
         for term in IndexTerms::of(&object, &index().paths[0]).into_keys() {
             let entry = IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
             let (partition, index, collection, from) = (row.partition(), index().id(), Bytes::new(), entry.clone());
-            let lookup =
-                PeerLookup { partition, keyspace, index, collection, prefix: Bytes::new(), from, to: None, reverse: false, entries_max: 1 };
+            let lookup = PeerLookup {
+                partition,
+                keyspace,
+                index,
+                collection,
+                prefix: Bytes::new(),
+                from,
+                to: None,
+                reverse: false,
+                entries_max: 1,
+            };
             self.store.look_up(&lookup, &mut self.out).unwrap();
             self.settle();
             let found = self.events.extract_if(.., |event| matches!(event, StoreEvent::LookedUp { .. })).last();

@@ -23,6 +23,8 @@ pub(crate) struct IndexExchanges {
     /// For each unfinished partition, how many more peers it needs, and which can serve.
     left: BTreeMap<Partition, (usize, BTreeSet<NodeId>)>,
     request_at: Instant,
+    /// When the node looks at its indexes again; `None` if all are merged.
+    pub(crate) check_at: Option<Instant>,
 }
 
 pub(crate) struct IndexRepairView<'a> {
@@ -56,7 +58,10 @@ impl IndexExchanges {
             let layout = view.rings.target().layout().id();
             // Others see an attestation only when it is durable here, and then it fences this node.
             let Some(evidence) = evidence.filter(|evidence| evidence.fenced.contains(&view.me)) else {
-                out.push(IndexRepairEffect::Attest(id, IndexRepair { fenced: [view.me].into(), ..IndexRepair::default() }));
+                out.push(IndexRepairEffect::Attest(
+                    id,
+                    IndexRepair { fenced: [view.me].into(), ..IndexRepair::default() },
+                ));
                 continue;
             };
             if !view.rings.older().is_empty() {
@@ -64,7 +69,8 @@ impl IndexExchanges {
             }
             let is_repaired = |node: &NodeId| evidence.repaired.contains(&(layout, *node));
             let needed = view.rings.target().numbers(class).syncs();
-            if partitions(class).all(|partition| view.rings.each_owner(partition).filter(is_repaired).count() >= needed) {
+            if partitions(class).all(|partition| view.rings.each_owner(partition).filter(is_repaired).count() >= needed)
+            {
                 out.push(IndexRepairEffect::Attest(id, IndexRepair { is_done: true, ..IndexRepair::default() }));
             } else if view.is_complete && !is_repaired(&view.me) {
                 basis.insert(id, (layout, evidence.fenced.clone()));
@@ -106,7 +112,8 @@ impl IndexExchanges {
 
     fn begin(&mut self, view: &IndexRepairView<'_>) {
         (self.left, self.request_at) = (BTreeMap::new(), view.now);
-        let is_source = |node: &NodeId| *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(node));
+        let is_source =
+            |node: &NodeId| *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(node));
         for index in view.pending.iter().filter(|index| self.basis.contains_key(&index.id)) {
             let needed = view.rings.target().numbers(index.class).pulls().saturating_sub(1);
             if needed == 0 || Rule::EarlierWritesAreRepaired.is_broken() {

@@ -1,5 +1,7 @@
 //! Connects indexes with clients: changes go to the cluster metadata, and every response has the progress of all nodes.
 
+use std::time::Duration;
+
 use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::error::RequestError;
@@ -13,8 +15,8 @@ use super::calls::Owner;
 use super::clients::{self, WaitingClient};
 use super::work::StepContext;
 use super::{Effect, Node};
-use crate::cluster::metadata::{IndexCommand, IntentCall, IntentCommand, MetadataInput};
 use crate::cluster::index_repair::{IndexRepairEffect, IndexRepairView, PendingIndex};
+use crate::cluster::metadata::{IndexCommand, IntentCall, IntentCommand, MetadataInput};
 use crate::repair::RepairInput;
 use crate::report::{GatherRequest, Topic};
 
@@ -113,6 +115,9 @@ impl Node {
             }
         }
 
+        let is_open = metadata.all_indexes().values().flatten().any(|index| index.stage != IndexStage::Merged);
+        self.repairs.indexes.check_at = is_open.then_some(cx.now.instant + CHECK_PERIOD);
+
         let is_complete = !pending.is_empty() && self.directory_check.is_proven() && self.is_synced();
         let view = IndexRepairView { now: cx.now.instant, me: self.config.node, rings, is_complete, pending };
         for effect in self.repairs.indexes.advance(&view) {
@@ -142,6 +147,9 @@ impl Node {
         PeerResponse::Indexes(self.cluster.metadata.indexes(keyspace).iter().map(progress).collect())
     }
 }
+
+/// Time in which a node notices additions that a build has found, or that it has caught up.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -68,7 +68,12 @@ impl Repairs {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.anti_entropy.next_deadline().into_iter().chain(self.server.next_deadline()).min()
+        self.anti_entropy
+            .next_deadline()
+            .into_iter()
+            .chain(self.server.next_deadline())
+            .chain(self.indexes.check_at)
+            .min()
     }
 }
 

@@ -152,7 +152,10 @@ impl Node {
             PassedWork::Respond { to, response } => self.respond_to(cx, to, response),
             PassedWork::CellNews(cell, news) => self.route_cell_news(cx, cell, news),
             PassedWork::Differs(node) => self.notify_metadata(now, MetadataInput::Differs(node), cx.out),
-            PassedWork::Sweep => { self.sweep(now.instant, cx.out); self.repair_indexes(cx); }
+            PassedWork::Sweep => {
+                self.sweep(now.instant, cx.out);
+                self.repair_indexes(cx);
+            }
         }
     }
 

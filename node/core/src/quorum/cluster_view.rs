@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
 use shoal_protocol::index::{Index, IndexStage};
-use shoal_protocol::address::Place;
-use shoal_storage::rules::Rule;
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now, WallTime};
+use shoal_storage::rules::Rule;
 
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
@@ -80,7 +80,8 @@ impl ClusterView<'_> {
     /// Returns whether a compound index, or one with sums, covers a key.
     pub(crate) fn indexes_merged_values(&self, place: &Place) -> bool {
         let covers = |index: &Index| index.stage != IndexStage::Plain && index.spec.covers(&place.collection);
-        self.indexes.get(&place.keyspace).is_some_and(|all| all.iter().any(covers)) && !Rule::WritesEndWithRepair.is_broken()
+        self.indexes.get(&place.keyspace).is_some_and(|all| all.iter().any(covers))
+            && !Rule::WritesEndWithRepair.is_broken()
     }
 
     /// Returns the distance of the farthest node.

@@ -287,11 +287,6 @@ impl Read {
         if self.responded { 0 } else { self.merged.bytes().max(self.bytes_max.unwrap_or(0) as usize) }
     }
 
-    /// Returns the size of the differing objects that `expired` would work on.
-    pub(crate) fn joined_bytes(&self) -> usize {
-        if matches!(self.merged, Merged::Joined(..)) { self.held_bytes() } else { 0 }
-    }
-
     pub(crate) fn is_finished(&self) -> bool {
         // Late responses serve only read repair, which is not worth another copy of a large object.
         self.responded

@@ -164,7 +164,12 @@ impl Memtables {
     }
 
     /// Computes the postings of the next keys. Returns the last of them; `None` if no more are left.
-    pub(crate) fn backfill(&mut self, indexes: &Indexes, after: Option<RowKey>, whole: &mut WholeRows) -> Option<RowKey> {
+    pub(crate) fn backfill(
+        &mut self,
+        indexes: &Indexes,
+        after: Option<RowKey>,
+        whole: &mut WholeRows,
+    ) -> Option<RowKey> {
         let bounds = (after.map_or(Unbounded, Excluded), Unbounded);
         let tables = self.tables().into_iter().flatten();
         let keys =
@@ -210,7 +215,11 @@ impl Memtables {
         entries.sort_unstable();
         entries.dedup();
         let weight = weight(&entries);
-        if keeps { self.postings.add(key, entries, lsn); } else { self.postings.replace(key, entries, lsn); }
+        if keeps {
+            self.postings.add(key, entries, lsn);
+        } else {
+            self.postings.replace(key, entries, lsn);
+        }
         weight
     }
 

@@ -36,7 +36,8 @@ pub(crate) struct WholeRows {
 impl WholeRows {
     /// Returns whether lookups can rely on the merged values of an index.
     pub(super) fn is_merged(&self, keyspace: KeyspaceId, index: IndexId) -> bool {
-        self.stages.get(&(keyspace, index)) == Some(&IndexStage::Merged) && !self.backfilling.contains(&(keyspace, index))
+        self.stages.get(&(keyspace, index)) == Some(&IndexStage::Merged)
+            && !self.backfilling.contains(&(keyspace, index))
     }
 
     /// Returns whether an index is on its way there.
@@ -181,7 +182,9 @@ impl Store {
         }
         let Visible::Ready(mut visible) = visible else {
             let mut wild = entries_of(specs, key, None);
-            wild.retain(|entry| Section::of(entry).is_some_and(|of| whole.stages.contains_key(&(of.keyspace, of.index))));
+            wild.retain(|entry| {
+                Section::of(entry).is_some_and(|of| whole.stages.contains_key(&(of.keyspace, of.index)))
+            });
             self.memtables.postings.add(key, wild, lsn);
             return 0;
         };

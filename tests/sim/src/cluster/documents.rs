@@ -237,7 +237,7 @@ impl Application<'_> {
         let scopes = [("", true), ("", false), ("room", false)];
         let (collection, across) = if space == 0 { dice.pick(&scopes) } else { scopes[0] };
         let name = format!("{}-{collection}-{across}", paths.join("_"));
-let paths = paths.iter().map(|path| path.parse().expect("a path")).collect();
+        let paths = paths.iter().map(|path| path.parse().expect("a path")).collect();
         let spec = IndexSpec { collection: collection.into(), paths, across };
         let (request, event) = if dice.percent(65) {
             (IndexRequest::Create { name, spec }, "indexes created")
@@ -275,7 +275,7 @@ let paths = paths.iter().map(|path| path.parse().expect("a path")).collect();
             let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
             let is_used = (0..TRIES_MAX).any(|_| {
                 let filter = Filter::served_by(&mut self.sim.world.dice, &paths);
-let (scan, number) = (scan.clone(), self.searches.len());
+                let (scan, number) = (scan.clone(), self.searches.len());
                 self.searches.push(Search { scan, filter, counts: false, pages: Vec::new() });
                 self.post(ClientMessage::Hello, Awaited::Session);
                 self.ask(number);

@@ -124,7 +124,10 @@ impl Stage {
 
     pub fn create_index(&mut self, keyspace: &str, spec: IndexSpec) {
         let name = KeyspaceName::new(keyspace).expect("a name");
-        let request = IndexRequest::Create { name: spec.paths.iter().map(ToString::to_string).collect::<Vec<_>>().join("-"), spec };
+        let request = IndexRequest::Create {
+            name: spec.paths.iter().map(ToString::to_string).collect::<Vec<_>>().join("-"),
+            spec,
+        };
         self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Indexes { name, request }));
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, Scan, ScanScope,
+    ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode, Scan, ScanScope,
 };
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::index::IndexSpec;
@@ -35,7 +35,11 @@ const WITHOUT_1: &[usize] = &[0, 2];
 const BY_A: &str = r#"{"order": "a"}"#;
 
 fn index(paths: &[&str]) -> IndexSpec {
-    IndexSpec { collection: "room".into(), paths: paths.iter().map(|path| path.parse().unwrap()).collect(), across: false }
+    IndexSpec {
+        collection: "room".into(),
+        paths: paths.iter().map(|path| path.parse().unwrap()).collect(),
+        across: false,
+    }
 }
 
 impl Replicas {
@@ -209,4 +213,22 @@ fn an_index_finds_a_sum_that_neither_replica_has_and_the_last_element_of_a_long_
     replicas.write(WITHOUT_1, "x.a", Operation::CounterAdd { by: 4 });
     replicas.put(ALL, "y.a", &format!("{:?}", Vec::from_iter(-300..=7)));
     assert_eq!(replicas.find(r#"{"where": {"a": 7}}"#), "xy");
+}
+
+#[test]
+fn a_compound_index_refuses_no_weak_or_sloppy_write_that_lacks_a_read_quorum() {
+    let mut stage = Stage::new(3);
+    let mut spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };
+    spec.class.r = 3;
+    let keyspace = stage.create_as("app", spec);
+    stage.create_index("app", index(&["b", "a"]));
+    stage.pause(30);
+    stage.act(Act::Crash(2));
+    stage.pause(30);
+    for (w, quorum) in [(Some(1), None), (None, Some(QuorumMode::Sloppy))] {
+        let place = Place { keyspace, collection: "room".into(), key: "x".into() };
+        let operation = Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 1 }.into() };
+        let response = stage.send(0, DataRequest::Operate(Operate { place, operation, context: None, w, quorum }));
+        assert!(matches!(&response, Ok(ClientResponse::Written(written)) if written.weak), "{response:?}");
+    }
 }

@@ -106,7 +106,11 @@ impl ClusterMetadata {
     }
 
     /// Returns the oldest definition of an index, and its evidence unless the index is plain.
-    pub(crate) fn index_repair(&self, keyspace: KeyspaceId, index: &Index) -> Option<(DefinitionId, Option<&IndexRepair>)> {
+    pub(crate) fn index_repair(
+        &self,
+        keyspace: KeyspaceId,
+        index: &Index,
+    ) -> Option<(DefinitionId, Option<&IndexRepair>)> {
         let table = &self.copies.durable.keyspaces.records.get(&keyspace)?.indexes;
         let stamp = table.definitions.iter().find(|one| one.spec == index.spec)?.stamp;
         Some((DefinitionId { keyspace, stamp }, table.repairs.get(&stamp)))
@@ -143,16 +147,26 @@ impl IndexTable {
 
     /// Returns the latest stage of the definitions with this `spec`, which share their entries.
     fn stage(&self, spec: &IndexSpec) -> IndexStage {
-        let repairs = self.definitions.iter().filter(|one| one.spec == *spec).filter_map(|one| self.repairs.get(&one.stamp));
-        repairs.map(|one| if one.is_done { IndexStage::Merged } else { IndexStage::Repairing }).max().unwrap_or_default()
+        let repairs =
+            self.definitions.iter().filter(|one| one.spec == *spec).filter_map(|one| self.repairs.get(&one.stamp));
+        repairs
+            .map(|one| if one.is_done { IndexStage::Merged } else { IndexStage::Repairing })
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns the indexes that count, in the order of their names.
     pub(super) fn indexes(&self) -> Vec<Index> {
         let mut names = BTreeSet::new();
         let oldest = self.definitions.iter().filter(|one| names.insert(&one.name)).take(INDEXES_COUNT_MAX);
-        let mut indexes: Vec<_> =
-            oldest.map(|one| Index { id: one.spec.id(), name: one.name.clone(), spec: one.spec.clone(), stage: self.stage(&one.spec) }).collect();
+        let mut indexes: Vec<_> = oldest
+            .map(|one| Index {
+                id: one.spec.id(),
+                name: one.name.clone(),
+                spec: one.spec.clone(),
+                stage: self.stage(&one.spec),
+            })
+            .collect();
         indexes.sort_by(|a, b| a.name.cmp(&b.name));
         indexes
     }

@@ -88,7 +88,12 @@ impl Cluster {
                 self.entries.entry((path.into(), *partition)).or_default().extend(entries);
             }
         }
-        self.scene.indexes.entry(place().keyspace).or_default().push(Index { id: spec.id(), name: path.into(), spec, stage: IndexStage::Plain });
+        self.scene.indexes.entry(place().keyspace).or_default().push(Index {
+            id: spec.id(),
+            name: path.into(),
+            spec,
+            stage: IndexStage::Plain,
+        });
     }
 
     fn page(&mut self, find: &Find) -> Result<Page, RequestError> {

@@ -25,7 +25,8 @@ impl Read {
     pub(crate) fn blocking(cluster: ClusterView<'_>, place: Place) -> Result<Self, RequestError> {
         let mut read = Self::new(cluster, Get { place, r: None, min_ctx: None })?;
         read.tally.add_quorums(validate::quorum(cluster.rings, read.partition, None, |numbers| numbers.w)?.0);
-        read.blocking = Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
+        read.blocking =
+            Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
         Ok(read)
     }
 
@@ -67,7 +68,8 @@ impl Read {
             self.repair(cx);
         }
         let Some(BlockingRepairs { view, in_flight, failed }) = self.blocking.as_deref() else { return Step::Pending };
-        let has_all = |node: &NodeId| self.replies.contains_key(node) && !in_flight.contains(node) && !failed.contains(node);
+        let has_all =
+            |node: &NodeId| self.replies.contains_key(node) && !in_flight.contains(node) && !failed.contains(node);
         let (replied, needed) = self.tally.reach(has_all);
         let is_idle = in_flight.is_empty() && self.waiting.is_empty() && self.behind.is_empty();
 

@@ -9,6 +9,11 @@ use super::{Merged, Read};
 use crate::quorum::OpContext;
 
 impl Read {
+    /// Returns the size of the differing objects that `expired` would work on.
+    pub(crate) fn joined_bytes(&self) -> usize {
+        if matches!(self.merged, Merged::Joined(..)) { self.held_bytes() } else { 0 }
+    }
+
     /// Sends each replica that showed less than the merged object what it lacks.
     pub(super) fn repair(&mut self, cx: &mut OpContext<'_>) {
         let first = self.replies.values().next().copied();

@@ -16,9 +16,9 @@ use shoal_protocol::peer::{PeerScan, ReplicaRequest, Summarize};
 use shoal_protocol::query::{FieldPath, TermKey, TermRange};
 use shoal_protocol::time::WallTime;
 
-use super::{EXAMINED_ROWS_MAX, compound};
 use super::keys::successor;
 use super::selection::{Position, Selection};
+use super::{EXAMINED_ROWS_MAX, compound};
 
 /// One way to find the rows of a page.
 #[derive(Clone, Debug)]
@@ -74,7 +74,9 @@ impl QueryPlan {
         let mut usable: Vec<&Index> = indexes.iter().filter(|index| is_usable(selection, rights, index)).collect();
         usable.sort_by_key(|index| index.spec.across);
         let mut plans: Vec<Self> = usable.into_iter().filter_map(|index| Self::by_index(selection, index)).collect();
-        plans.sort_by_key(|plan| (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().iter().all(is_one_term)));
+        plans.sort_by_key(|plan| {
+            (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().iter().all(is_one_term))
+        });
 
         // A plan that must sort all its rows is the last resort before `needs_index`.
         let probe = |plan: &Self, count| Self { probe_max: Some(count), ..plan.clone() };
@@ -106,7 +108,12 @@ impl QueryPlan {
         }
         let by_key = Self::by_rows(selection).by_key && !(has_order && selection.after.is_none());
         let is_ordered = if by_key { ranges.iter().all(is_one_term) } else { has_order };
-        Some(Self { index: Some(IndexAccess { index: index.clone(), prefix, ranges }), by_key, is_ordered, probe_max: None })
+        Some(Self {
+            index: Some(IndexAccess { index: index.clone(), prefix, ranges }),
+            by_key,
+            is_ordered,
+            probe_max: None,
+        })
     }
 
     fn paths(&self) -> &[FieldPath] {

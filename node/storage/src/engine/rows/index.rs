@@ -166,7 +166,8 @@ impl RowTables<'_> {
             rest.first().map_or(Ok(()), |entry| self.remove_index_stray(entry))?;
         }
 
-        let summed: BTreeSet<_> = added.iter().filter(|entry| is_summed(entry)).map(|entry| Section::of(entry)).collect();
+        let summed: BTreeSet<_> =
+            added.iter().filter(|entry| is_summed(entry)).map(|entry| Section::of(entry)).collect();
         for (section, [entries_count, bytes]) in growth {
             let has_sums = summed.contains(&section);
             if let Some(section) = section.filter(|_| has_sums || (entries_count, bytes) != (0, 0))
@@ -206,7 +207,8 @@ impl RowTables<'_> {
     }
 
     fn put_header(&mut self, section: Section, header: &SectionHeader) -> Result<(), StoreFailure> {
-        let (key, SectionHeader { spec, next, rows_count, entries_count, bytes, has_sums }) = (section.prefix(), header);
+        let (key, SectionHeader { spec, next, rows_count, entries_count, bytes, has_sums }) =
+            (section.prefix(), header);
         let body = codec::encode(&(spec, next, rows_count, entries_count, bytes, has_sums));
         self.indexes.insert(&key, &seal(SealedKind::Index, &key, &[&body])).map(drop).map_err(failed)
     }

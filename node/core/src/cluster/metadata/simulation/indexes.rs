@@ -17,8 +17,11 @@ impl World {
     fn define(&mut self, commands: &[(&str, &str)]) -> Vec<Result<(), &'static str>> {
         let keyspace = *self.metadata(0).keyspaces().keys().next().unwrap();
         for (node, (name, path)) in commands.iter().enumerate() {
-            let spec =
-                FieldPath::parse(path).ok().map(|path| IndexSpec { collection: Bytes::new(), paths: vec![path], across: false });
+            let spec = FieldPath::parse(path).ok().map(|path| IndexSpec {
+                collection: Bytes::new(),
+                paths: vec![path],
+                across: false,
+            });
             let command = IntentCommand::Index(IndexCommand {
                 keyspace,
                 name: (*name).into(),

@@ -60,7 +60,7 @@ impl Snapshot {
                 let (passed, entries, bytes) =
                     header.map_or((0, 0, 0), |of| (of.rows_count, of.entries_count, of.bytes));
                 let has_sums = header.is_some_and(|header| header.has_sums);
-let mut found = IndexStats { rows_count, rows_left: 0, entries, bytes, has_sums };
+                let mut found = IndexStats { rows_count, rows_left: 0, entries, bytes, has_sums };
                 if header.is_none_or(|header| header.next.is_some()) {
                     found.rows_left = rows_count.saturating_sub(passed).max(1);
                     tasks.push(IndexTask::Build(section, spec.clone()));

@@ -188,7 +188,17 @@ fn key(name: &str) -> RowKey {
 
 pub(super) fn lookup(across: bool) -> PeerLookup {
     let (partition, keyspace, index, from) = (partition(0), keyspace(false), spec(across).id(), IndexEntry::default());
-    PeerLookup { partition, keyspace, index, collection: "c".into(), prefix: bytes::Bytes::new(), from, to: None, reverse: false, entries_max: 20 }
+    PeerLookup {
+        partition,
+        keyspace,
+        index,
+        collection: "c".into(),
+        prefix: bytes::Bytes::new(),
+        from,
+        to: None,
+        reverse: false,
+        entries_max: 20,
+    }
 }
 
 fn increment() -> Operation {
@@ -324,7 +334,7 @@ fn counters_and_long_arrays_are_wild_until_there_are_too_many() {
     assert_eq!(rig.wild_count(), None);
 
     rig.flush();
-    let stages = |stage| [((keyspace(false), spec(false).id()), stage)].into();
+    let stages = |stage| BTreeMap::from([((keyspace(false), spec(false).id()), stage)]);
     rig.store.set_index_stages(&stages(IndexStage::Repairing));
     assert_eq!(rig.named(), Err(Refusal::NotIndexed));
     rig.store.set_index_stages(&stages(IndexStage::Merged));
