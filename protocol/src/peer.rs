@@ -38,8 +38,8 @@ use crate::watch::{WatchRequest, WatchResponse};
 
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
-pub use summary::{Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize};
 pub use stream::LinkStream;
+pub use summary::{Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize};
 
 /// The first frame in each direction between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -516,14 +516,16 @@ impl PeerResponse {
     /// Returns whether the response tells the content of stored objects.
     #[must_use]
     pub fn shows_objects(&self) -> bool {
- if let Self::Batch(responses) = self { return responses.iter().any(Self::shows_objects); }
+        if let Self::Batch(responses) = self {
+            return responses.iter().any(Self::shows_objects);
+        }
         matches!(
             self,
             Self::State { .. }
                 | Self::Same
                 | Self::Rows { .. }
                 | Self::Summaries { .. }
- | Self::Ranges(_)
+                | Self::Ranges(_)
                 | Self::Watch(WatchResponse::Shown(_))
         )
     }

@@ -430,6 +430,9 @@ impl Node {
         }
         self.advance_lookups(now, out);
         self.advance_quotas(now.instant, out);
+        if self.repairs.indexes.check_at.take_if(|at| *at <= now.instant).is_some() {
+            self.run_index_repair(now, out);
+        }
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::report::Input::Tick, out);
         }

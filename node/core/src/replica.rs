@@ -399,7 +399,9 @@ impl<T: Clone> Replica<T> {
                         }
                         let mut weight = 0;
                         let response = pages::response(&request, page, self.store.digest_key(), &mut weight);
-                        if weight > 0 { self.charge(tenant, weight); }
+                        if weight > 0 {
+                            self.charge(tenant, weight);
+                        }
                         ReplicaEffect::Respond { to: from, response }
                     }
                     None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),

@@ -1,7 +1,7 @@
 //! Secondary indexes of a store: their definitions, and lookups.
 //!
 //! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is a term of one of its
-//! sides, unless that side is wild. So no write reads its row.
+//! sides, unless that side is wild. So no write reads its row, except for compound indexes and sums (`whole_rows`).
 //! Source: docs/design/storage.md#indexes.
 //! Invariants: a page names every row that had a term in its range throughout the lookup, and may name others. It leaves
 //! only when the deltas that have shaped it are synced.
@@ -9,6 +9,7 @@
 pub(crate) mod entry;
 pub(crate) mod first;
 pub(crate) mod postings;
+mod whole_rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +17,15 @@ use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexProgress, IndexSpec, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::index::{
+    IndexEntry, IndexPage, IndexProgress, IndexSpec, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX,
+};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
 use self::entry::{EntryRange, Section};
 use self::first::FirstEntries;
+use self::whole_rows::WholeRows;
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
 use crate::key::RowKey;
@@ -43,7 +47,9 @@ pub struct LookupRequest {
     /// The section that is being searched.
     pub(crate) section: Section,
     pub(crate) across: bool,
-    /// The requested ranges in that section, and that of the wild rows. Each come with the entries found so far.
+    /// Whether some rows are wild only until they are read, or until the index is merged.
+    is_unsettled: bool,
+    /// The requested ranges in that section, and that of the wild rows. Both come with the entries found so far.
     pub(crate) searches: [(Vec<EntryRange>, FirstEntries); 2],
     /// The last delta that has changed the postings of the partitions.
     pub(crate) lsn: Lsn,
@@ -94,6 +100,8 @@ pub struct IndexStats {
     pub entries: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
+    /// Whether the only field of the index has had additions.
+    pub has_sums: bool,
 }
 
 impl IndexStats {
@@ -102,6 +110,7 @@ impl IndexStats {
         self.rows_left += other.rows_left;
         self.entries += other.entries;
         self.bytes += other.bytes;
+        self.has_sums |= other.has_sums;
     }
 
     #[must_use]
@@ -121,15 +130,14 @@ pub(crate) struct Lookups {
     backfilling: BTreeSet<(KeyspaceId, IndexId)>,
     backfilled: Option<RowKey>,
     backfill_at: Instant,
+    /// `Postings::summed_count` at the last backfill.
+    summed_count: usize,
+    whole: WholeRows,
 }
 
 impl Lookups {
     pub(crate) fn release(&mut self, synced: Lsn, events: &mut Vec<StoreEvent>) {
         events.extend(self.held.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, event)| event));
-    }
-
-    pub(crate) fn next_backfill(&self) -> Option<Instant> {
-        (!self.backfilling.is_empty()).then_some(self.backfill_at)
     }
 }
 
@@ -153,7 +161,9 @@ impl Store {
             IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
         });
         stats.add(&self.memtables.postings.stats(keyspace, index));
-        stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)));
+        stats.rows_left += u64::from(
+            self.lookups.backfilling.contains(&(keyspace, index)) || self.lookups.whole.is_pending(keyspace, index),
+        );
         stats
     }
 
@@ -172,16 +182,23 @@ impl Store {
             return Err(Refusal::NotIndexed);
         }
 
+        let is_merged = self.lookups.whole.is_merged(keyspace, index);
+        if spec.paths.len() > 1 && !is_merged {
+            return Err(Refusal::NotIndexed);
+        }
+
+        let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
         let (section, across) = (Section { partition, keyspace, index }, spec.across);
         let own = (!across).then_some(&lookup.collection[..]);
         let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
         let searches = [
             (ranges, FirstEntries::new(lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize, lookup.reverse)),
-            (vec![section.wild_range(own)], FirstEntries::new(WILD_COUNT_MAX, false)),
+            (vec![section.wild_range(own, is_merged)], FirstEntries::new(WILD_COUNT_MAX, false)),
         ];
         self.lookups.count += 1;
         let (id, partitions) = (LookupId(self.lookups.count), lookup.each_partition().collect());
-        let mut request = LookupRequest { id, partitions, section, across, searches, lsn: Lsn::default() };
+        let mut request =
+            LookupRequest { id, partitions, section, across, is_unsettled, searches, lsn: Lsn::default() };
 
         // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
         let postings = &self.memtables.postings;
@@ -210,6 +227,9 @@ impl Store {
                 Refusal::NotIndexed
             }
         });
+        let page = page.and_then(|page| {
+            if page.wild.is_none() && request.is_unsettled { Err(Refusal::NotIndexed) } else { Ok(page) }
+        });
         self.lookups.held.push((request.lsn, StoreEvent::LookedUp { id: request.id, page }));
         self.lookups.release(self.synced(), events);
     }
@@ -217,7 +237,8 @@ impl Store {
     /// Returns whether a flush would probably remove most entries of a page, as at the head of a queue.
     fn is_mostly_stale(&self, request: &LookupRequest) -> bool {
         let row_of = |whole: &[u8]| {
-            let (section, IndexEntry { collection, key, .. }) = (Section::of(whole)?, entry::decode(whole, request.across)?);
+            let (section, IndexEntry { collection, key, .. }) =
+                (Section::of(whole)?, entry::decode(whole, request.across)?);
             Some(RowKey::new(section.partition, &Place { keyspace: section.keyspace, collection, key }))
         };
         let first = request.searches[0].1.iter().take(2 * STALE_COUNT).map(|(_, whole)| &whole[..]);
@@ -228,31 +249,43 @@ impl Store {
     /// Starts again with a replayed memtable, which has no postings.
     pub(crate) fn reopen_indexes(&mut self) {
         self.lookups.held.clear();
+        self.lookups.whole.reopen();
         self.begin_backfill(ids(&self.rules.indexes));
+    }
+
+    /// Returns when `backfill` is due. That is also after the first addition to an indexed field, which the node must learn of.
+    pub(crate) fn next_backfill(&self) -> Option<Instant> {
+        let Lookups { backfilled, whole, summed_count, backfill_at, .. } = &self.lookups;
+        let has_news = *summed_count != self.memtables.postings.summed_count();
+        (backfilled.is_some() || has_news || self.progress.serving && whole.has_work()).then_some(*backfill_at)
     }
 
     /// Adds the postings of some older deltas, if that is due. They can be far larger than these, and then wait for a flush.
     pub(crate) fn backfill(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
-        if self.lookups.next_backfill().is_some_and(|at| at <= now) {
+        if self.next_backfill().is_some_and(|at| at <= now) {
             self.lookups.backfill_at = now + BACKFILL_PERIOD;
-            if self.memtables.bytes() < self.budget.memtables_bytes_max() {
+            if self.lookups.backfilled.is_some() && self.memtables.bytes() < self.budget.memtables_bytes_max() {
                 self.backfill_step();
             }
+            self.read_whole_rows(out);
+            self.lookups.summed_count = self.memtables.postings.summed_count();
             self.flush_when_big(out);
         }
     }
 
     fn backfill_step(&mut self) {
-        self.lookups.backfilled = self.memtables.backfill(&self.rules.indexes, self.lookups.backfilled.take());
-        if self.lookups.backfilled.is_none() {
-            self.lookups.backfilling.clear();
+        let Lookups { backfilled, backfilling, whole, .. } = &mut self.lookups;
+        *backfilled = self.memtables.backfill(&self.rules.indexes, backfilled.take(), whole);
+        if backfilled.is_none() {
+            backfilling.clear();
+            whole.end_backfill();
         }
     }
 
     fn begin_backfill(&mut self, indexes: BTreeSet<(KeyspaceId, IndexId)>) {
         self.lookups.backfilling.extend(indexes);
         self.lookups.backfilled = None;
-        if !self.lookups.backfilling.is_empty() {
+        if !self.lookups.backfilling.is_empty() || self.lookups.whole.is_backfilling() {
             self.backfill_step();
         }
     }

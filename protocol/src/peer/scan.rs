@@ -98,6 +98,10 @@ pub struct PeerScan {
 
 impl PeerScan {
     fn query_bytes(&self) -> usize {
-        if let Some(Summarize { detail: Detail::Matches { query, .. }, .. }) = &self.summarize { query.len() } else { 0 }
+        if let Some(Summarize { detail: Detail::Matches { query, .. }, .. }) = &self.summarize {
+            query.len()
+        } else {
+            0
+        }
     }
 }

@@ -133,7 +133,13 @@ type NamedRow = (Bytes, Bytes, Bytes);
 impl PeerScan {
     /// Returns the response for a page of rows, and adds the work of its query to `weight`, in bytes.
     #[must_use]
-    pub fn response(&self, mut rows: Vec<NamedRow>, finished: bool, key: &DigestKey, weight: &mut usize) -> PeerResponse {
+    pub fn response(
+        &self,
+        mut rows: Vec<NamedRow>,
+        finished: bool,
+        key: &DigestKey,
+        weight: &mut usize,
+    ) -> PeerResponse {
         let Some(summarize) = &self.summarize else { return PeerResponse::Rows { rows, finished } };
 
         // The store has limited only the objects, which can be far shorter than their names.
@@ -152,7 +158,8 @@ impl PeerScan {
                 let Some(query) = query.filter(|query| query.check().is_ok()) else {
                     return PeerResponse::Refused(Refusal::Malformed);
                 };
-                let filter = RowFilter { query: &query, values: *values, conflict: summarize.conflict, wall: summarize.wall };
+                let filter =
+                    RowFilter { query: &query, values: *values, conflict: summarize.conflict, wall: summarize.wall };
                 page.by_range(Some(filter), weight)
             }
         }
@@ -266,7 +273,8 @@ impl RowsPage<'_> {
 
         // One long input is hashed several times faster than its parts.
         let rows = &self.rows[first..end];
-        let mut content = Vec::with_capacity(1 + rows.iter().map(|row| 3 * size_of::<u64>() + bytes_of(row)).sum::<usize>());
+        let mut content =
+            Vec::with_capacity(1 + rows.iter().map(|row| 3 * size_of::<u64>() + bytes_of(row)).sum::<usize>());
         content.push(u8::from(last.is_none()));
         for part in rows.iter().flat_map(|row| [&row.0, &row.1, &row.2]) {
             content.extend_from_slice(&(part.len() as u64).to_be_bytes());
@@ -286,7 +294,8 @@ impl RangeSummary {
     /// Returns about the bytes that the summary takes in a message.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
-        let runs = self.runs.iter().flatten().map(|(collection, key, run)| collection.len() + key.len() + run.shown_bytes());
+        let runs =
+            self.runs.iter().flatten().map(|(collection, key, run)| collection.len() + key.len() + run.shown_bytes());
         let last = self.last.iter().map(|(collection, key)| collection.len() + key.len());
         size_of::<Digest>() + runs.chain(last).sum::<usize>()
     }

@@ -25,7 +25,10 @@ pub(crate) enum Requester {
         tenant: Option<Tenant>,
     },
     /// A part of a `ReplicaRequest::Batch`.
-    Batch { request_id: RequestId, tenant: Option<Tenant> },
+    Batch {
+        request_id: RequestId,
+        tenant: Option<Tenant>,
+    },
     Handoff(DeliveryId),
     Repair(RequestId),
     /// A client's request to show the data of all nodes; see `crate::report`.
@@ -54,7 +57,8 @@ impl Requester {
     pub(super) const fn tenant(self) -> Option<Tenant> {
         match self {
             Self::Coordinator { tenant, .. }
-            | Self::Proposer { tenant, .. } | Self::Batch { tenant, .. }
+            | Self::Proposer { tenant, .. }
+            | Self::Batch { tenant, .. }
             | Self::Peer { tenant, .. }
             | Self::Gathering { tenant, .. } => tenant,
             Self::Handoff(_) | Self::Repair(_) => None,

@@ -152,7 +152,10 @@ impl Node {
             PassedWork::Respond { to, response } => self.respond_to(cx, to, response),
             PassedWork::CellNews(cell, news) => self.route_cell_news(cx, cell, news),
             PassedWork::Differs(node) => self.notify_metadata(now, MetadataInput::Differs(node), cx.out),
-            PassedWork::Sweep => self.sweep(now.instant, cx.out),
+            PassedWork::Sweep => {
+                self.sweep(now.instant, cx.out);
+                self.repair_indexes(cx);
+            }
         }
     }
 
@@ -234,7 +237,9 @@ impl Node {
     pub(super) fn respond_to(&mut self, cx: &mut StepContext<'_>, to: Requester, response: PeerResponse) {
         match to {
             Requester::Peer { link, request, .. } => cx.out.push(Effect::RespondToPeer { link, request, response }),
-            Requester::Coordinator { request_id, .. } | Requester::Proposer { request_id, .. } | Requester::Batch { request_id, .. } => {
+            Requester::Coordinator { request_id, .. }
+            | Requester::Proposer { request_id, .. }
+            | Requester::Batch { request_id, .. } => {
                 cx.work
                     .push_front(Work::Worker(self.worker_of_request(request_id), WorkerWork::Respond { to, response }));
             }

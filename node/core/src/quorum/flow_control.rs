@@ -449,7 +449,7 @@ mod tests {
     fn small_queries_ask_all_partitions_at_once() {
         let lookup = PeerLookup {
             class: ReplicationClass { n: 3, r: 2, w: 2 },
-partitions: vec![1],
+            partitions: vec![1],
             keyspace: KeyspaceId(1),
             index: IndexId(1),
             collection: Bytes::new(),

@@ -259,7 +259,7 @@ impl ScanPages {
             let wanted = self.wanted_count();
             match self.walk.next(cx, &self.selection, wanted) {
                 Next::Row(copies) => self.take(cx, copies),
- Next::Run { position, before, run } => self.take_run(cx, position, before, run),
+                Next::Run { position, before, run } => self.take_run(cx, position, before, run),
                 Next::End if self.reads.len() == 0 => return Halt::End,
                 Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => return Halt::NextPlan,
                 Next::TooLong if self.reads.len() == 0 => return Halt::Full,
@@ -321,8 +321,7 @@ impl ScanPages {
     /// Decides on the next row of the walk, or queues its read.
     fn take(&mut self, cx: &mut OpContext<'_>, copies: RowCopies) {
         // An index can name a key many times. One read puts it at its own position.
-        if self.walk.plan.has_index() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken()
-        {
+        if self.walk.plan.has_index() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken() {
             return;
         }
         let stored_bytes = copies.stored_bytes();
@@ -339,7 +338,11 @@ impl ScanPages {
         self.walk.exempt(run.deleted_count as usize, run.deleted_bytes as usize);
         if let Some(found) = run.found {
             let verdict = self.examiner(cx).found(&position, found);
-            self.record_or_read(cx, verdict, Candidate { position, before, stored_bytes: 0, is_wild: false, shown: None });
+            self.record_or_read(
+                cx,
+                verdict,
+                Candidate { position, before, stored_bytes: 0, is_wild: false, shown: None },
+            );
         }
     }
 
@@ -389,9 +392,9 @@ impl ScanPages {
     fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
         self.state = State::Responded;
         let page = match std::mem::take(&mut self.results).into_page(cx.cluster, &self.selection, frontier) {
- Ok(page) => page,
- Err(error) => return Step::Respond(Err(error)),
-};
+            Ok(page) => page,
+            Err(error) => return Step::Respond(Err(error)),
+        };
         let complete = page.left_out.is_none();
         Step::Respond(Ok(ClientResponse::Page(Page {
             complete,

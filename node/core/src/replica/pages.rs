@@ -21,7 +21,12 @@ pub(super) struct RunningScan<T> {
 }
 
 /// Returns the page in the form that `request` asks for, and adds the work of its query to `weight`.
-pub(super) fn response(request: &PeerScan, page: ScanPage, key: Option<&DigestKey>, weight: &mut usize) -> PeerResponse {
+pub(super) fn response(
+    request: &PeerScan,
+    page: ScanPage,
+    key: Option<&DigestKey>,
+    weight: &mut usize,
+) -> PeerResponse {
     if request.keys_only {
         return losses::keys(&page);
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{IndexId, KeyspaceId, Partition};
 use shoal_protocol::index::{IndexEntry, LookupRange};
 use shoal_protocol::object::Object;
-use shoal_protocol::query::{IndexTerms, TermKey};
+use shoal_protocol::query::{IndexTerms, TermKey, TermRange};
 
 use super::IndexSpecs;
 use crate::key::{Extent, PARTITION_BYTES, RowKey, encode_partition, push_escaped, split_escaped, split_partition};
@@ -72,10 +72,11 @@ impl Section {
         entry
     }
 
-    /// Returns the range of the wild rows of a collection. An index across collections has none of its `own`.
-    pub(crate) fn wild_range(self, own: Option<&[u8]>) -> EntryRange {
-        let wild = TermKey::WILD.0;
-        EntryRange { from: self.before(own, &wild), to: self.after(own, &wild), shared_bytes: SECTION_BYTES }
+    /// Returns the range of the wild rows of a collection. An index across collections has none of its `own`. Rows with
+    /// additions are wild unless the index `is_merged`.
+    pub(crate) fn wild_range(self, own: Option<&[u8]>, is_merged: bool) -> EntryRange {
+        let (first, last) = (TermKey::WILD, if is_merged { TermKey::WILD } else { TermKey::SUMMED });
+        EntryRange { from: self.before(own, &first.0), to: self.after(own, &last.0), shared_bytes: SECTION_BYTES }
     }
 
     /// Returns a range that a lookup requests.
@@ -86,7 +87,8 @@ impl Section {
             Some(Ordering::Less) => self.before(own, &whole(term)),
             Some(Ordering::Greater) => self.after(own, &whole(term)),
         };
-        let from = bound(&range.from).max(self.wild_range(own).to);
+        let terms = TermRange::ALL;
+        let from = bound(&range.from).max(self.before(own, &terms.from));
         // No term begins with this byte.
         let to = range.to.as_ref().map_or_else(|| self.before(own, &whole(&[u8::MAX])), bound).max(from.clone());
         // Two bytes end the term, and two more the empty collection behind it.
@@ -109,10 +111,17 @@ pub(crate) fn entries_of(specs: Option<&IndexSpecs>, row: &RowKey, object: Optio
     let ((collection, key), mut entries) = (row.names(), Vec::new());
     for (&index, spec) in specs.iter().filter(|(_, spec)| spec.covers(&collection)) {
         let section = Section { partition: row.partition(), keyspace: row.keyspace(), index };
-        let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of(object, &spec.path)).into_keys();
+        let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of_fields(object, &spec.paths)).into_keys();
         entries.extend(terms.iter().map(|term| section.entry(spec.across, &term.0, &collection, key)));
     }
     entries
+}
+
+/// Returns whether an entry marks a row with additions. A collection with the same bytes as the mark counts, too, which is safe.
+pub(crate) fn is_summed(entry: &[u8]) -> bool {
+    let Some((first, rest)) = entry.get(SECTION_BYTES..).and_then(split_escaped) else { return false };
+    let mark = TermKey::SUMMED.0;
+    first[..] == mark[..] || split_escaped(rest).is_some_and(|(second, _)| second[..] == mark[..])
 }
 
 pub(crate) fn decode(entry: &[u8], across: bool) -> Option<IndexEntry> {

@@ -56,7 +56,13 @@ impl Batches {
 }
 
 impl WorkerRun<'_> {
-    pub(super) fn serve_batch(&mut self, cx: &mut StepContext<'_>, from: Requester, deadline: Instant, requests: Vec<ListRequest>) {
+    pub(super) fn serve_batch(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        from: Requester,
+        deadline: Instant,
+        requests: Vec<ListRequest>,
+    ) {
         let (mut lists, mut parts) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
         for (at, request) in requests.into_iter().enumerate() {
             lists.push(match request {
@@ -98,7 +104,11 @@ impl WorkerRun<'_> {
         }
         let count = PART_SEARCHES_COUNT.div_ceil(1 + lookup.ranges.len());
         let part = |partitions: &[u16]| PeerLookup { partitions: partitions.to_vec(), ..lookup.clone() };
-        by_cell.values().flat_map(|all| all.chunks(count)).map(|some| ReplicaRequest::Lookup(Box::new(part(some)))).collect()
+        by_cell
+            .values()
+            .flat_map(|all| all.chunks(count))
+            .map(|some| ReplicaRequest::Lookup(Box::new(part(some))))
+            .collect()
     }
 
     /// Takes the response to a part, and responds to the batch if it was the last one.
@@ -107,7 +117,8 @@ impl WorkerRun<'_> {
         let Some((&first, batch)) = open.range_mut(..=id.0).next_back() else { return };
         let Some(at) = batch.parts.get_mut((id.0 - first) as usize).and_then(Option::take) else { return };
         if let PeerResponse::Entries(page) = &mut response {
-            batch.wild_bytes += page.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len()).sum::<usize>();
+            batch.wild_bytes +=
+                page.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len()).sum::<usize>();
             if batch.wild_bytes > WILD_BYTES_MAX {
                 page.wild = None;
             }
@@ -115,7 +126,9 @@ impl WorkerRun<'_> {
         batch.lists[at].add(response);
         batch.missing_count -= 1;
 
-        if batch.missing_count == 0 && let Some(OpenBatch { from, lists, .. }) = open.remove(&first) {
+        if batch.missing_count == 0
+            && let Some(OpenBatch { from, lists, .. }) = open.remove(&first)
+        {
             let response_of = |list: GatheredList| list.response.unwrap_or(PeerResponse::Refused(Refusal::Malformed));
             self.respond_to(cx, from, PeerResponse::Batch(lists.into_iter().map(response_of).collect()));
         }

@@ -47,8 +47,8 @@ impl WorkerRun<'_> {
         request: ReplicaRequest,
     ) {
         if let ReplicaRequest::Batch { lists, .. } = request {
- return self.serve_batch(cx, from, deadline, lists);
-}
+            return self.serve_batch(cx, from, deadline, lists);
+        }
         match self.node.partition_of(&request) {
             Err(why) => self.refuse(cx, from, why),
             Ok(partition)

@@ -211,7 +211,7 @@ impl RowCopies {
         let bytes = |content: &Content| {
             if let Content::Summary(summary) = content { summary.bytes as usize } else { content.held_bytes() }
         };
-self.position.entry.bytes_count() + self.contents().map(bytes).max().unwrap_or(0)
+        self.position.entry.bytes_count() + self.contents().map(bytes).max().unwrap_or(0)
     }
 }
 

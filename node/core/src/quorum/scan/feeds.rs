@@ -79,7 +79,17 @@ impl Feeds {
     pub(super) fn new(cluster: ClusterView<'_>, selection: &Selection, plan: &QueryPlan, list: List) -> Self {
         let tally = selection.pinned.clone().unwrap_or_else(|| Tally::new(Vec::new()));
         let (candidates, feeds) = (Vec::new(), SortedMap::new());
-        let mut feeds = Self { list, tally, candidates, feeds, comparison: Comparison::default(), lacks_partition: false, lacks_index: false, taken_count: 0, taken_bytes: 0 };
+        let mut feeds = Self {
+            list,
+            tally,
+            candidates,
+            feeds,
+            comparison: Comparison::default(),
+            lacks_partition: false,
+            lacks_index: false,
+            taken_count: 0,
+            taken_bytes: 0,
+        };
         feeds.add_layouts(cluster, selection, plan);
         feeds
     }

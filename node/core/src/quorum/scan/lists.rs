@@ -65,7 +65,13 @@ impl QueryPlan {
     }
 
     /// Returns the request for the part of a list after a position, or else for the beginning of the page.
-    pub(super) fn request(&self, selection: &Selection, list: &List, after: Option<&Position>, portion: Portion) -> ListRequest {
+    pub(super) fn request(
+        &self,
+        selection: &Selection,
+        list: &List,
+        after: Option<&Position>,
+        portion: Portion,
+    ) -> ListRequest {
         let after = after.or(selection.after.as_ref().filter(|_| self.is_ordered)).map(|after| &after.entry);
         let Some(access) = self.indexes.get(list.source) else {
             return ListRequest::Scan(Box::new(scan_request(selection, list, after, portion)));

@@ -4,12 +4,13 @@
 //! reads any row, and gives way to the next plan if they are too many. Source: docs/design/queries.md#plans.
 //! Invariants: all plans give the same rows. No plan lists entries of collections that the client may not read.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::index::Index;
-use shoal_protocol::query::{Query, TermKey, TermRange};
+use shoal_protocol::query::{FieldPath, Query, TermKey, TermRange};
 
 use super::EXAMINED_ROWS_MAX;
 use super::selection::Selection;
@@ -31,7 +32,7 @@ pub(super) struct QueryPlan {
 #[derive(Clone, Debug)]
 pub(super) struct IndexAccess {
     pub(super) index: Index,
-    /// See `LookupRange::prefix`.
+    /// The keys of the terms of all fields but the last.
     pub(super) prefix: Bytes,
     pub(super) ranges: Vec<TermRange>,
 }
@@ -51,7 +52,7 @@ impl QueryPlan {
         usable.sort_by_key(|index| index.spec.across);
         let mut plans: Vec<Self> = usable.iter().filter_map(|index| Self::by_index(selection, index)).collect();
         plans.extend(Self::by_branches(selection, &usable));
-        plans.sort_by_key(|plan| (!plan.is_ordered, !plan.ranges().all(is_one_term)));
+        plans.sort_by_key(|plan| (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().all(is_one_term)));
 
         // A plan that must sort all its rows is the last resort before `needs_index`.
         let probe = |plan: &Self, count| Self { probe_max: Some(count), ..plan.clone() };
@@ -62,8 +63,16 @@ impl QueryPlan {
         let full: Vec<Self> = plans.iter().filter_map(full).collect();
 
         // The first of these needs no probe, because it runs if no other index is selective.
-        let others = plans.iter().skip(full.len().min(1)).filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
-        others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).chain(full).collect()
+        let others =
+            plans.iter().skip(full.len().min(1)).filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
+        // An index of some of its fields cannot be more selective. It serves only while that one is being built.
+        let first = full.first().map_or(&[][..], Self::paths);
+        let is_within = |plan: &Self| {
+            first.len() > 1 && !plan.paths().is_empty() && plan.paths().iter().all(|path| first.contains(path))
+        };
+        let (late, early): (Vec<_>, Vec<_>) = others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).partition(is_within);
+        let mut full = full.into_iter();
+        early.into_iter().chain(full.next()).chain(late).chain(full).collect()
     }
 
     fn by_index(selection: &Selection, index: &Index) -> Option<Self> {
@@ -100,16 +109,29 @@ impl QueryPlan {
         self.has_index().then(|| Vec::from_iter(names).join(","))
     }
 
+    /// Returns the fields of the index; none for a union of several.
+    fn paths(&self) -> &[FieldPath] {
+        if let [access] = &self.indexes[..] { &access.index.spec.paths } else { &[] }
+    }
+
     fn ranges(&self) -> impl Iterator<Item = &TermRange> {
         self.indexes.iter().flat_map(|access| &access.ranges)
     }
 }
 
 impl IndexAccess {
-    /// Returns where an index has the rows that meet the conditions; `None` if it can lack some.
+    /// Returns the part of an index that a query reads; `None` unless the query fixes all fields but the last. A compound
+    /// index is then an index of that field.
     fn of(query: &Query, index: &Index) -> Option<Self> {
-        let [path] = &index.spec.paths[..] else { return None };
-        Some(Self { index: index.clone(), prefix: Bytes::new(), ranges: query.ranges(path) })
+        let (last, equal) = index.spec.paths.split_last()?;
+        let mut prefix = Vec::new();
+        for path in equal {
+            match &query.ranges(path)[..] {
+                [range] if is_one_term(range) => prefix.extend_from_slice(&range.from),
+                _ => return None,
+            }
+        }
+        Some(Self { index: index.clone(), prefix: prefix.into(), ranges: query.ranges(last) })
     }
 
     /// Returns whether a comparison narrows the entries.

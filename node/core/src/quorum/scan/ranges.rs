@@ -59,7 +59,8 @@ impl Comparison {
     pub(super) fn compare(&mut self, selection: &Selection, mut responses: Vec<Vec<RangeSummary>>) {
         let position = |(collection, key): (Bytes, Bytes)| selection.position(Bytes::new(), collection, key);
         let reach = responses.iter().filter_map(|ranges| ranges.last()?.last.clone()).map(position).min();
-        let Some(at) = responses.iter().position(|ranges| ranges.first().is_some_and(|range| range.runs.is_some())) else {
+        let Some(at) = responses.iter().position(|ranges| ranges.first().is_some_and(|range| range.runs.is_some()))
+        else {
             // The replica that was to find the matches is slow, or has failed.
             self.ranges.push_back(ComparedRange { last: reach, rows_max: usize::MAX, runs: None });
             return;

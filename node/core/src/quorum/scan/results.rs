@@ -75,7 +75,12 @@ impl Results {
     }
 
     /// Returns the rows up to `frontier`, or their count and aggregates. Without a frontier, all rows were examined.
-    pub(super) fn into_page(self, cluster: ClusterView<'_>, selection: &Selection, frontier: Option<Position>) -> Result<Page, RequestError> {
+    pub(super) fn into_page(
+        self,
+        cluster: ClusterView<'_>,
+        selection: &Selection,
+        frontier: Option<Position>,
+    ) -> Result<Page, RequestError> {
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
         let (query, mut rows, mut count, mut totals) = (&selection.query, Vec::new(), 0, Totals::default());

@@ -162,7 +162,9 @@ impl Selection {
     /// Returns whether a row is in the scope and in the range of keys.
     pub(super) fn selects(&self, position: &Position) -> bool {
         let IndexEntry { collection, key, .. } = &position.entry;
-        self.collection.as_ref().is_none_or(|own| compare(own, collection).is_eq()) && self.scan.selects(key) && self.keys.admits(key)
+        self.collection.as_ref().is_none_or(|own| compare(own, collection).is_eq())
+            && self.scan.selects(key)
+            && self.keys.admits(key)
     }
 
     /// Returns the collection and the keys of the only rows that can match, if the query names them.
@@ -177,7 +179,7 @@ impl Selection {
     /// Returns the error for a query that has too many rows to sort.
     pub(super) fn needs_index(&self, obstacle: IndexObstacle) -> RequestError {
         if obstacle == IndexObstacle::Wild {
-            let reason = "too many documents have a counter or more than 256 values in this field, and no index can \
+            let reason = "too many documents have more than 256 values in this field, and no index can \
                           sort those; order by a field with a plain value";
             return RequestError::BadQuery { place: "order".into(), reason: reason.into() };
         }

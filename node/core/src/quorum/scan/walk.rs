@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::codec;
 use shoal_protocol::peer::{Detail, ListRequest, PeerResponse, Refusal, ReplicaRequest, RowRun};
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
@@ -83,7 +83,11 @@ struct Progress {
 pub(super) enum Next {
     Row(RowCopies),
     /// Rows that are equal at a quorum, up to `position`. See `RowCopies` for `before`.
-    Run { position: Position, before: Option<Position>, run: RowRun },
+    Run {
+        position: Position,
+        before: Option<Position>,
+        run: RowRun,
+    },
     /// Replicas were asked.
     Wait,
     End,
@@ -266,7 +270,10 @@ impl ListWalk {
         let is_single = matches!(asked[..], [at] if self.lists[at].list.further.is_empty());
         self.requests.insert(cx.next_request_id(), (asked, node));
         let keyspace = selection.scan.keyspace;
-        cx.send_request(node, if is_single { lists.remove(0).into() } else { ReplicaRequest::Batch { keyspace, lists } });
+        cx.send_request(
+            node,
+            if is_single { lists.remove(0).into() } else { ReplicaRequest::Batch { keyspace, lists } },
+        );
     }
 
     fn detail(&self, selection: &Selection, list: &Feeds, is_evaluator: bool) -> Detail {
@@ -369,7 +376,7 @@ impl ListWalk {
         for list in &mut self.lists {
             list.add_layouts(cluster, selection, &self.plan);
             if is_outdated {
-list.clear();
+                list.clear();
             }
         }
         self.agenda.changed.extend(0..self.lists.len());

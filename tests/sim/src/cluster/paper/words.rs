@@ -168,7 +168,9 @@ impl Tale {
             PeerResponse::TooLarge { .. } => "too large".into(),
             PeerResponse::Metadata { .. }
             | PeerResponse::Rows { .. }
-            | PeerResponse::Summaries { .. } | PeerResponse::Ranges(_) | PeerResponse::Batch(_)
+            | PeerResponse::Summaries { .. }
+            | PeerResponse::Ranges(_)
+            | PeerResponse::Batch(_)
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::ChangedKeys { .. }

@@ -14,22 +14,29 @@ fn a_page_by_index_costs_the_same_in_a_larger_collection() {
     assert_eq!(costs[0], costs[1]);
 }
 
-#[test]
-fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
+/// Returns a keyspace with layout `key`, and documents with the numbers `n`.
+fn table(count: usize) -> Cluster {
     let mut cluster = Cluster::with_budget(256 << 20);
     for info in cluster.scene.keyspaces.values_mut() {
         info.spec.layout = KeyspaceLayout::Key;
     }
-    for n in 0..5_000 {
+    for n in 0..count {
         cluster.put("", n, format!(r#"{{"n":{n},"text":"{:400}"}}"#, ""));
     }
+    cluster
+}
+
+#[test]
+fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
+    let mut cluster = table(5_000);
     for (json, first, count, bytes_max, rounds_max) in [
-        ("{}", 0, 20, 100_000, 8),
-        (r#"{"limit":1000}"#, 0, 1_000, 4_000_000, 5),
-        (r#"{"where":{"n":4999}}"#, 4_999, 1, 5_000_000, 50),
+        ("{}", 0, 20, 20_000, 8),
+        (r#"{"limit":1000}"#, 0, 1_000, 50_000, 5),
+        (r#"{"where":{"n":4999}}"#, 4_999, 1, 50_000, 50),
     ] {
         assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), Vec::from_iter(first..first + count));
-        let (bytes, rounds) = (cluster.moved_bytes, cluster.rounds_count);
+        let (bytes, rounds) = (cluster.remote_bytes, cluster.rounds_count);
+        assert!(cluster.requests_count <= 2 * rounds, "{json}: {} requests", cluster.requests_count);
         assert!(bytes <= bytes_max && rounds <= rounds_max, "{json}: {bytes} bytes, {rounds} round trips");
     }
 
@@ -64,4 +71,47 @@ fn a_slow_page_ends_with_its_progress_before_the_deadline() {
         "{}",
         scene.trace
     );
+}
+
+#[test]
+fn in_and_or_ask_each_node_once_and_examine_only_their_rows() {
+    let mut cluster = table(1_000);
+    cluster.index("n", true);
+    cluster.index("text", true);
+    for json in [
+        r#"{"where":{"n":{"in":[1,250,500,998,999]}}}"#,
+        r#"{"where":{"or":[{"n":{"in":[1,250,500]}},{"n":{"gt":997}},{"n":999},{"text":"none"}]}}"#,
+    ] {
+        let pages = cluster.pages(across(json));
+        assert_eq!(keys(&pages), [1, 250, 500, 998, 999], "{json}");
+        assert_eq!((pages[0].examined, cluster.requests_count), (5, 2), "{json}");
+    }
+}
+
+#[test]
+fn an_index_serves_while_each_node_refuses_another_partition() {
+    let mut cluster = table(300);
+    cluster.index("n", true);
+    cluster.quarantined = vec![(1, 10), (2, 20), (3, 30)];
+    let pages = cluster.pages(across(r#"{"order":"n","limit":200}"#));
+    assert!(pages.iter().all(|page| page.index.is_some()));
+    assert_eq!(keys(&pages), Vec::from_iter(0..300));
+}
+
+#[test]
+fn only_the_rows_of_ranges_that_differ_move_between_nodes() {
+    let mut cluster = Cluster::with_budget(256 << 20);
+    for n in 0..4_000 {
+        cluster.put("c", n, format!(r#"{{"n":{n},"text":"{:400}"}}"#, ""));
+    }
+    for (missed, bytes_max) in [(&[][..], 5_000), (&[(1, "00000"), (2, "01500"), (1, "03999")][..], 500_000)] {
+        cluster.missed = missed.iter().map(|&(node, key): &(u64, &'static str)| (node, key.into())).collect();
+        for reverse in [false, true] {
+            let mut query = find(r#"{"where":{"n":{"ne":7}},"sum":"n"}"#);
+            (query.scan.limit, query.scan.reverse) = (10_000, reverse);
+            let page = cluster.page(&query).unwrap();
+            assert_eq!((page.count, page.examined, page.aggregates[0].as_str()), (3_999, 4_000, "7997993"));
+            assert!(cluster.remote_bytes <= bytes_max, "{} bytes", cluster.remote_bytes);
+        }
+    }
 }

@@ -76,3 +76,14 @@ fn conditions_on_the_key_read_only_their_rows() {
     }
     assert!(matches!(cluster.page(&across(r#"{"order":"__key__"}"#)), Err(RequestError::BadQuery { .. })));
 }
+
+#[test]
+fn pages_have_all_rows_whichever_ones_a_replica_has_missed() {
+    let mut cluster = Cluster::with_orders(400);
+    for (node, missed) in [(1, 0..400), (2, 0..400), (1, 90..300), (2, 199..201), (1, 398..400)] {
+        cluster.missed = missed.map(|n: usize| (node, format!("{n:05}").into())).collect();
+        for query in [find(r#"{"where":{"open":true},"limit":7}"#), across(r#"{"where":{"open":true},"limit":150}"#)] {
+            assert_eq!(keys(&cluster.pages(query)), Vec::from_iter((0..400).step_by(2)), "node {node}");
+        }
+    }
+}

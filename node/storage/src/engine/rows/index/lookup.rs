@@ -42,7 +42,9 @@ impl Snapshot {
 
         for (ranges, page) in &mut request.searches {
             for range in ranges.iter() {
-                if page.needs(range) && let Some(stray) = self.search_entries(range, page)? {
+                if page.needs(range)
+                    && let Some(stray) = self.search_entries(range, page)?
+                {
                     return Ok(Err(LookupError::Stray(stray)));
                 }
             }

@@ -2,7 +2,7 @@
 
 mod building;
 
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, PeerLookup, WILD_COUNT_MAX};
 use shoal_protocol::object::Totals;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::query::{FieldPath, Term};
@@ -15,7 +15,7 @@ use crate::{LookedUp, ReadEffect, RepairEvent, RowsEffect, ScrubRequest, Store, 
 
 /// Returns an index of the field `a`: across the keyspace, or in the collection `c`.
 fn spec(across: bool) -> IndexSpec {
-    IndexSpec { collection: if across { "" } else { "c" }.into(), path: FieldPath::parse("a").unwrap(), across }
+    IndexSpec { collection: if across { "" } else { "c" }.into(), paths: vec![FieldPath::parse("a").unwrap()], across }
 }
 
 /// Returns one index for each of the low four bits.
@@ -104,9 +104,9 @@ impl IndexedStore {
                 partition: step.partition,
                 report: reader.scrub(*step).unwrap(),
             }),
-            StoreEffect::Reads(ReadEffect::Lookup(request)) => {
-                StoreDone::LookedUp(LookedUp { page: reader.look_up(&request).unwrap(), request: *request }.into())
-            }
+            StoreEffect::Reads(ReadEffect::Lookup(mut request)) => StoreDone::LookedUp(
+                LookedUp { result: reader.look_up(&mut request).unwrap(), request: *request }.into(),
+            ),
             StoreEffect::Wal(_) | StoreEffect::Rows(_) | StoreEffect::Reads(_) | StoreEffect::Reopen => return None,
         })
     }
@@ -162,7 +162,7 @@ impl IndexedStore {
     }
 
     fn wild_count(&mut self) -> Option<usize> {
-        self.page(&PeerLookup { to: Some(IndexEntry::default()), ..lookup(false) }).unwrap().wild.map(|keys| keys.len())
+        self.page(&PeerLookup { ranges: Vec::new(), ..lookup(false) }).unwrap().wild.map(|keys| keys.len())
     }
 
     fn percent(&self) -> u8 {
@@ -187,12 +187,38 @@ fn key(name: &str) -> RowKey {
 }
 
 pub(super) fn lookup(across: bool) -> PeerLookup {
-    let (partition, keyspace, index, from) = (partition(0), keyspace(false), spec(across).id(), IndexEntry::default());
-    PeerLookup { partition, keyspace, index, collection: "c".into(), from, to: None, reverse: false, entries_max: 20 }
+    PeerLookup {
+        class: partition(0).class,
+        partitions: vec![partition(0).index],
+        keyspace: keyspace(false),
+        index: spec(across).id(),
+        collection: "c".into(),
+        ranges: vec![LookupRange::default()],
+        reverse: false,
+        entries_max: 20,
+    }
 }
 
 fn increment() -> Operation {
     Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 3 }.into() }
+}
+
+#[test]
+fn ranges_are_merged_without_their_prefixes() {
+    let mut rig = IndexedStore::new(3);
+    for number in 0..9 {
+        rig.put(&format!("c/{number}"), [number % 3, number % 4]);
+        if number == 4 {
+            rig.flush();
+        }
+    }
+    let ranges = [0, 3].map(|term: i32| LookupRange { prefix: Term::from(term).key().0, ..LookupRange::default() });
+    for (across, reverse, expected) in [(false, false, "0346"), (true, false, "0346"), (true, true, "8764")] {
+        let page =
+            rig.page(&PeerLookup { ranges: ranges.to_vec(), reverse, entries_max: 4, ..lookup(across) }).unwrap();
+        assert!(!page.finished && page.entries.iter().all(|entry| entry.term.is_empty()));
+        assert_eq!(page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(), expected);
+    }
 }
 
 #[test]
@@ -216,14 +242,14 @@ fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_direc
         for (collection, reverse) in ["", "c", "c:\0"].into_iter().flat_map(|name| [(name, false), (name, true)]) {
             let mut rest =
                 PeerLookup { collection: collection.into(), reverse, entries_max: 3, ..lookup(collection.is_empty()) };
-            (rest.from, rest.to) = (from.clone(), Some(to.clone()));
+            rest.ranges[0] = LookupRange { from: from.clone(), to: Some(to.clone()), ..LookupRange::default() };
             let mut found = Vec::new();
             loop {
                 let page = rig.page(&rest).unwrap();
                 assert!(page.finished || page.entries.len() == 3);
                 found.extend(page.entries);
                 let Some(last) = found.last().filter(|_| !page.finished) else { break };
-                if reverse { rest.to = Some(last.clone()) } else { rest.from = last.successor() }
+                if reverse { rest.ranges[0].to = Some(last.clone()) } else { rest.ranges[0].from = last.successor() }
             }
             if reverse {
                 found.reverse();
@@ -315,13 +341,22 @@ fn counters_and_long_arrays_are_wild_until_there_are_too_many() {
     rig.put("c/array", Vec::from_iter(0..257));
     assert_eq!(rig.wild_count(), Some(2));
     rig.flush();
-    assert_eq!(rig.named().unwrap(), "");
+    assert_eq!(rig.named().unwrap(), "counter");
     for number in 2..WILD_COUNT_MAX {
         rig.apply(&format!("c/{number}"), &increment());
     }
     assert_eq!(rig.wild_count(), Some(WILD_COUNT_MAX));
     rig.apply("c/last", &increment());
     assert_eq!(rig.wild_count(), None);
+
+    rig.flush();
+    let stages = |stage| BTreeMap::from([((keyspace(false), spec(false).id()), stage)]);
+    rig.store.set_index_stages(&stages(IndexStage::Repairing));
+    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
+    rig.store.set_index_stages(&stages(IndexStage::Merged));
+    assert_eq!(rig.wild_count(), Some(1), "only the array is left");
+    rig.apply("c/last", &increment());
+    assert_eq!(rig.wild_count(), Some(2), "a delta is wild until its row is loaded");
 }
 
 #[test]
