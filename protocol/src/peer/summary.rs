@@ -323,7 +323,8 @@ impl RowMatch {
     }
 }
 
-fn bytes_of((collection, key, object): &NamedRow) -> usize {
+fn bytes_of(row: &NamedRow) -> usize {
+    let (collection, key, object) = row;
     collection.len() + key.len() + object.len()
 }
 

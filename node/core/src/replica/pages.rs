@@ -2,7 +2,6 @@
 //!
 //! Invariant: a page with damaged rows is refused, because without these rows it would look complete.
 
-use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::Tenant;

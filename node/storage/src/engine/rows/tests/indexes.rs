@@ -2,7 +2,7 @@
 
 mod building;
 
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup, WILD_COUNT_MAX};
 use shoal_protocol::object::Totals;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::query::{FieldPath, Term};
