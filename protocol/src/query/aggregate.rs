@@ -134,9 +134,7 @@ impl Total {
             }
         } else if term.bytes_count() > OPERAND_BYTES_MAX {
             *self = Self::Overflow(term.bytes_count());
-        } else if term != Term::Null
-            && (*value == Term::Null || (term < *value) == (function == AggregateFunction::Min))
-        {
+        } else if term != Term::Null && (*value == Term::Null || (term < *value) == (function == AggregateFunction::Min)) {
             *value = term;
         }
     }

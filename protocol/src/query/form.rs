@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 
-use super::{
-    Aggregate, AggregateFunction, CONDITIONS_MAX, Conjunction, FieldPath, Predicate, Query, QueryError, Term, Test,
-};
+use super::{Aggregate, AggregateFunction, Conjunction, CONDITIONS_MAX, FieldPath, Predicate, Query, QueryError, Term, Test};
 use crate::json;
 
 /// A query with the members that choose its page.
@@ -116,8 +114,7 @@ impl Query {
     #[must_use]
     pub fn to_json(&self) -> String {
         let quoted = |path: &FieldPath| json::quoted(&path.to_string());
-        let mut members =
-            vec![("where".to_owned(), self.where_json()), ("reverse".to_owned(), self.reverse.to_string())];
+        let mut members = vec![("where".to_owned(), self.where_json()), ("reverse".to_owned(), self.reverse.to_string())];
         members.extend(self.order.as_ref().map(|order| ("order".to_owned(), quoted(order))));
         members.push(("select".to_owned(), json::array(self.select.iter().map(quoted))));
         for function in AggregateFunction::ALL {
@@ -190,9 +187,8 @@ fn conditions(parent: &str, field: &str, json: &str) -> Result<Vec<Predicate>, Q
 
 fn conditions_json(conditions: &[Predicate]) -> impl Iterator<Item = (String, String)> {
     let all = Conjunction::of(conditions);
-    all.paths().map(move |path| {
-        (path.to_string(), json::object(all.tests(path).map(|test| (test.operator(), test.operand()))))
-    })
+    all.paths()
+        .map(move |path| (path.to_string(), json::object(all.tests(path).map(|test| (test.operator(), test.operand())))))
 }
 
 impl Test {
@@ -288,5 +284,6 @@ pub const QUERY_BYTES_MAX: usize = 64 << 10;
 const WHERE_EXAMPLE: &str = r#"{"done": false, "due": {"lt": 20}}"#;
 const OPERATORS: &str = "eq, ne, lt, le, gt, ge, prefix, in or exists";
 const NOT_A_SCALAR: &str = r#"use a string, a number, a boolean or null; for one of several values, use {"in": [...]}"#;
-const UNKNOWN_MEMBER: &str = "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, \
+const UNKNOWN_MEMBER: &str =
+    "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, \
      select, count, sum, min and max";
