@@ -172,7 +172,7 @@ pub(crate) fn print_view(view: &View, out: &mut Output) -> Result<(), Failure> {
 /// Prints the result of a write as JSON; without `--json`, success prints nothing.
 pub(crate) fn print_written(address: &Address, written: &Written, out: &mut Output) -> Result<(), Failure> {
     if written.weak {
-        note("note: --w is lower than the keyspace requires; the write is lost if the few nodes that have it fail");
+        note("note: the write is weak; reads or queries can miss it, and it is lost if the nodes that have it fail");
     }
     if written.at_least_once {
         note(
