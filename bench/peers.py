@@ -1,9 +1,11 @@
 """Runs the servers of other systems on loopback, for comparison."""
 
+import contextlib
 import glob
 import os
 import pathlib
 import pwd
+import re
 import shutil
 import signal
 import subprocess
@@ -66,6 +68,27 @@ class PostgresServers:
 
     def sql(self, statement, check=False):
         return self.tool("psql", *self.login, "--no-psqlrc", "--tuples-only", "--command", statement, "postgres", check=check)
+
+    def cpu_us(self, script, seconds):
+        """Lets all clients repeat a script of pgbench, with prepared statements. Returns the CPU time of all servers for each."""
+        path = self.directory / "script.sql"
+        path.write_text(f"{script};\n")
+        before = self.cpu_seconds()
+        options = ["--no-vacuum", "--protocol=prepared", f"--client={self.clients}", f"--time={seconds}", f"--file={path}"]
+        report = self.tool("pgbench", *self.login, *options, "postgres", check=True)
+        return 1e6 * (self.cpu_seconds() - before) / int(re.search(r"actually processed: (\d+)", report).group(1))
+
+    def cpu_seconds(self):
+        """Returns the CPU time of the servers and their child processes, running or ended."""
+        # The time of a process that ends moves to its parent, and could be missed or counted twice meanwhile.
+        while self.sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'", check=True) != "0":
+            pass
+        pids, ticks = {str(process.pid) for process in self.processes}, 0
+        for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
+            with contextlib.suppress(OSError):
+                stat = path.read_text().rsplit(")", 1)[1].split()
+                ticks += sum(map(int, stat[11:15])) if pids & {path.parent.name, stat[1]} else 0
+        return ticks / os.sysconf("SC_CLK_TCK")
 
     def tool(self, name, *arguments, check):
         """Runs a program of PostgreSQL, and returns its output."""

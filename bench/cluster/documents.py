@@ -1,14 +1,9 @@
 """`bench/cluster/run documents`: the CPU time of queries by index, of patches and of keeping an index, beside PostgreSQL's."""
 
-import contextlib
-import os
-import pathlib
-import re
 import statistics
-import tempfile
 
-from measuring import bench, cluster
-from peers import PostgresServers, find
+from measuring import bench, cluster, postgres
+from queries import queries
 from servers import fail
 
 FEW = 10_000
@@ -18,14 +13,10 @@ SECONDS = 3
 
 
 def documents(binary, records=1_000_000):
-    if not find("postgres"):
-        fail("there is no PostgreSQL; run scripts/setup peers")
+    queries(binary)
     with cluster(binary, 3) as servers:
         measure("Shoal", Shoal(servers), records)
-    with tempfile.TemporaryDirectory(prefix="shoal-postgres-") as directory, contextlib.ExitStack() as stack:
-        servers = PostgresServers(pathlib.Path(directory), CLIENTS)
-        stack.callback(servers.stop)
-        servers.ready()
+    with postgres(CLIENTS) as servers:
         measure(f"PostgreSQL {servers.sql('SHOW server_version').split()[0]}", Postgres(servers), records)
 
 
@@ -82,7 +73,7 @@ class Shoal:
 
 
 class Postgres:
-    """Each load has a table with the same documents. pgbench sends prepared statements."""
+    """Each load has a table with the same documents."""
 
     def __init__(self, servers):
         self.servers = servers
@@ -106,28 +97,7 @@ class Postgres:
         if is_indexed:
             servers.sql(f"CREATE INDEX ON {name} ((document -> 'f0'), key)", check=True)
         servers.sql(f"VACUUM ANALYZE {name}", check=True)
-        script = servers.directory / f"{name}.sql"
-        script.write_text(f"\\set key random(1, {count})\n\\set number random(0, {1 << 32})\n{statement};\n")
-
-        def run():
-            before = self.cpu_seconds()
-            options = ["--no-vacuum", "--protocol=prepared", f"--client={CLIENTS}", f"--time={SECONDS}", f"--file={script}"]
-            report = servers.tool("pgbench", *servers.login, *options, "postgres", check=True)
-            return 1e6 * (self.cpu_seconds() - before) / int(re.search(r"actually processed: (\d+)", report).group(1))
-
-        return run
-
-    def cpu_seconds(self):
-        """Returns the CPU time of the servers and their child processes, running or ended."""
-        # The time of a process that ends moves to its parent, and could be missed or counted twice meanwhile.
-        while self.servers.sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'", check=True) != "0":
-            pass
-        pids, ticks = {str(process.pid) for process in self.servers.processes}, 0
-        for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
-            with contextlib.suppress(OSError):
-                stat = path.read_text().rsplit(")", 1)[1].split()
-                ticks += sum(map(int, stat[11:15])) if pids & {path.parent.name, stat[1]} else 0
-        return ticks / os.sysconf("SC_CLK_TCK")
+        return lambda: servers.cpu_us(f"\\set key random(1, {count})\n\\set number random(0, {1 << 32})\n{statement}", SECONDS)
 
 
 def fields(count, value):

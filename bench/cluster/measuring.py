@@ -6,6 +6,7 @@ import shutil
 import tempfile
 import time
 
+from peers import PostgresServers, find
 from relay import Relays
 from servers import WAIT_SECONDS, Servers, fail
 
@@ -31,6 +32,20 @@ def cluster(binary, count, limits="", under=(), regions=None, settings=""):
     finally:
         servers.stop()
         shutil.rmtree(directory, ignore_errors=True)
+
+
+@contextlib.contextmanager
+def postgres(clients):
+    """Starts PostgreSQL with its standbys."""
+    if not find("postgres"):
+        fail("there is no PostgreSQL; run scripts/setup peers")
+    with tempfile.TemporaryDirectory(prefix="shoal-postgres-") as directory:
+        servers = PostgresServers(pathlib.Path(directory), clients)
+        try:
+            servers.ready()
+            yield servers
+        finally:
+            servers.stop()
 
 
 def bench(servers, *arguments, index=0):
