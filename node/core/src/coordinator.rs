@@ -31,6 +31,7 @@ use smallvec::SmallVec;
 
 use self::abandoned::AbandonedPages;
 use self::admission::queued::QueuedWork;
+use self::admission::shedding::{PermitEnd, Shedding};
 use self::admission::waiting::Waiting;
 use self::call::{Origin, ReplySlot};
 pub use self::hot::HotCollection;
@@ -80,6 +81,7 @@ pub struct Coordinator<T> {
     /// Scans that wait until the budget has capacity for a page.
     waiting: Waiting,
     abandoned: AbandonedPages,
+    shedding: Shedding,
     flow: Flow<T>,
     /// Replica requests that the node has not fetched with `poll_request` yet.
     unsent: VecDeque<OutgoingRequest<T>>,
@@ -155,6 +157,7 @@ impl<T: Copy> Coordinator<T> {
             quantum: Quantum::new(),
             waiting: Waiting::default(),
             abandoned: AbandonedPages::default(),
+            shedding: Shedding::default(),
             unsent: VecDeque::new(),
             no_caller: T::default(),
             full_replicas: FullReplicas::default(),
@@ -187,12 +190,6 @@ impl<T: Copy> Coordinator<T> {
     #[must_use]
     pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
         HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
-    }
-
-    /// Starts a request of a client. For a batch, see `start_batch`.
-    pub fn start(&mut self, cluster: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
-        let reply = ReplySlot::outside(from, &call.account);
-        self.admit(cluster, reply, call, out);
     }
 
     /// Returns the next request to send to a replica.
@@ -245,6 +242,8 @@ impl<T: Copy> Coordinator<T> {
     /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
     pub fn peer_down(&mut self, cluster: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
+        self.abandoned.lost(node);
+        self.shedding.reset(cluster.now.instant);
         let lost: Vec<_> = self.in_flight.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
         for (request_id, op) in lost {
             self.in_flight.remove(&request_id);
@@ -275,6 +274,9 @@ impl<T: Copy> Coordinator<T> {
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
     /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
+        for permit in self.permits_of(&is_gone) {
+            self.shedding.end(now, permit, PermitEnd::ClientGone);
+        }
         let tasks = self.tasks.select(|_, running| is_gone(running.reply.caller));
         for id in tasks.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
             self.remove_task(now, id);

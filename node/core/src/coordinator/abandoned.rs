@@ -2,37 +2,54 @@
 //!
 //! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The requests of a watch are
 //! cancelled or no longer sent, like those of a read or a write. The pages of a scan count against the client's share until they
-//! arrive, but never with more than the scan had reserved.
+//! arrive or expire, but never with more than the scan had reserved.
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::id::RequestId;
+use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::time::Instant;
 
 use crate::admission::{Audit, RESPONSE_WITHIN, Reservation};
 use crate::coordinator::{ClusterView, Coordinator, OpId, OutgoingRequest, RunningOp};
 use crate::quorum::op::Op;
 
-/// The pages that replicas still read for scans that were given up, each with the time until which it counts.
+/// The pages that replicas still read for scans that were given up.
 #[derive(Debug, Default)]
-pub(crate) struct AbandonedPages(BTreeMap<RequestId, (Instant, Reservation)>);
+pub(crate) struct AbandonedPages(BTreeMap<RequestId, AbandonedPage>);
+
+#[derive(Debug)]
+struct AbandonedPage {
+    replica: NodeId,
+    /// When the replica drops the request.
+    until: Instant,
+    reservation: Reservation,
+}
 
 impl AbandonedPages {
     pub(crate) fn on_response(&mut self, request_id: RequestId) {
         self.0.remove(&request_id);
     }
 
+    pub(crate) fn lost(&mut self, node: NodeId) {
+        self.0.retain(|_, page| page.replica != node);
+    }
+
+    pub(crate) fn bytes_of(&self, tenant: Tenant) -> usize {
+        let own = self.0.values().filter(|page| page.reservation.account().tenant() == tenant);
+        own.map(|page| page.reservation.bytes()).sum()
+    }
+
     pub(crate) fn tick(&mut self, now: Instant) {
-        self.0.retain(|_, (until, _)| now < *until);
+        self.0.retain(|_, page| now < page.until);
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.0.values().map(|(until, _)| *until).min()
+        self.0.values().map(|page| page.until).min()
     }
 
     pub(crate) fn audit(&self, audit: &mut Audit) {
-        for (_, page) in self.0.values() {
-            audit.add_reservation(page);
+        for page in self.0.values() {
+            audit.add_reservation(&page.reservation);
         }
     }
 }
@@ -82,9 +99,10 @@ impl<T: Copy> Coordinator<T> {
             } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)) {
                 self.flow.withdraw(request_id);
             } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(request_id) && is_abandoned {
-                let mut page = ended.reservation.account().reservation();
-                page.set(page_bytes);
-                self.abandoned.0.insert(request_id, (now + RESPONSE_WITHIN, page));
+                let mut reservation = ended.reservation.account().reservation();
+                reservation.set(page_bytes);
+                let until = ended.deadline.max(now + RESPONSE_WITHIN);
+                self.abandoned.0.insert(request_id, AbandonedPage { replica: sent.to, until, reservation });
             }
         }
     }

@@ -2,19 +2,22 @@
 //!
 //! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
 //! clients send more requests than the node can start at once, the requests wait in `queued`. A scan
-//! also waits in `Waiting`, until there is memory for a page.
+//! also waits in `Waiting`, until there is memory for a page. While requests time out, `shedding` refuses some on arrival.
 //! A replica that *validates* a write does something else; see `validators`.
 
 pub(crate) mod queued;
+pub(crate) mod shedding;
 pub(crate) mod waiting;
 
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::time::Instant;
 
 use self::queued::PendingCall;
+use self::shedding::{Permit, RequestClass};
 use super::{Call, ClusterView, Coordinator, Effect, GroupCall, OP_BYTES, OVERLOADED, Origin, ReplySlot};
-use crate::admission::{QUANTUM_BYTES, WatchDemand};
+use crate::admission::{Account, QUANTUM_BYTES, WatchDemand};
 use crate::quorum::op::Op;
 use crate::quorum::validate;
 use crate::task::batch::Batch;
@@ -23,6 +26,16 @@ use crate::task::groups::task::GroupTask;
 use crate::task::{Execution, Task};
 
 impl<T: Copy> Coordinator<T> {
+    /// Starts a request of a client. For a batch, see `start_batch`.
+    pub fn start(&mut self, cluster: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
+        let reply = match RequestClass::of(&call.request) {
+            Some(class) => self.reply_slot(cluster.now.instant, class, from, &call),
+            None => Some(ReplySlot::outside(from, &call.account)),
+        };
+        let Some(reply) = reply else { return out.push(shed(from, &call.account)) };
+        self.admit(cluster, reply, call, out);
+    }
+
     /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.
     pub fn start_batch(
         &mut self,
@@ -32,7 +45,9 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, items) = call.split();
-        let reply = ReplySlot::outside(from, &client.account);
+        let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Batch, from, &client) else {
+            return out.push(shed(from, &client.account));
+        };
         match check_batch(&items) {
             Ok(()) => self.start_task(cluster, reply, client.with(Task::Batch(Box::new(Batch::new(items)))), out),
             Err(error) => self.deliver(cluster, reply, Err(error), out),
@@ -48,11 +63,33 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, request) = call.split();
-        let reply = ReplySlot::outside(from, &client.account);
+        let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Proposal, from, &client) else {
+            return out.push(shed(from, &client.account));
+        };
         match GroupTask::new(request, client.rights.user()) {
             Ok(task) => self.start_task(cluster, reply, client.with(Task::Group(Box::new(task))), out),
             Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
+    }
+
+    /// Returns the place for the response to a client's new request; `None` if the request is shed.
+    fn reply_slot<R>(&mut self, now: Instant, class: RequestClass, from: T, call: &Call<R>) -> Option<ReplySlot<T>> {
+        let abandoned_count = |tenant| self.abandoned.bytes_of(tenant).div_ceil(self.budget.merged_response_bytes());
+        let permit = self.shedding.admit(now, class, call, abandoned_count)?;
+        Some(ReplySlot { origin: Origin::Outside(Some(permit)), caller: from, reservation: call.account.reservation() })
+    }
+
+    /// Returns the permits of the selected client requests that have no response yet.
+    pub(super) fn permits_of(&self, is_selected: impl Fn(T) -> bool) -> Vec<Permit> {
+        let ops = self.ops.select(|_, entry| is_selected(entry.caller));
+        let tasks = self.tasks.select(|_, running| is_selected(running.reply.caller));
+        let queued = self.queued.calls.iter().filter(|pending| is_selected(pending.reply.caller));
+        ops.into_iter()
+            .filter_map(|(_, entry)| entry.origin)
+            .chain(tasks.into_iter().map(|(_, running)| running.reply.origin))
+            .chain(queued.map(|pending| pending.reply.origin))
+            .filter_map(|origin| if let Origin::Outside(permit) = origin { permit } else { None })
+            .collect()
     }
 
     /// Starts a request, or lets it wait for its group or for the processor.
@@ -160,6 +197,15 @@ impl<T: Copy> Coordinator<T> {
             self.step(cluster, id, out, Op::start);
         }
         self.waiting.looked(cluster.now.instant);
+    }
+}
+
+/// Returns the response to a request that is shed.
+fn shed<T>(to: T, account: &Account) -> Effect<T> {
+    Effect::Respond {
+        to,
+        result: Err(RequestError::overloaded(Resource::Requests)),
+        reservation: account.reservation(),
     }
 }
 

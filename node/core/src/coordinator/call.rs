@@ -1,7 +1,9 @@
 //! The way of a response: to the client, or back to the task that has made the request.
 
 use shoal_protocol::client::DataRequest;
+use shoal_protocol::error::RequestError;
 
+use super::admission::shedding::{Permit, PermitEnd};
 use super::{Call, ClusterView, Coordinator, Effect, OpId, RunningOp, Step};
 use crate::admission::{Account, Reservation};
 use crate::quorum::op::Op;
@@ -13,8 +15,8 @@ use crate::task::{RequestResult, Task};
 /// Where the response to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// To the client.
-    Outside,
+    /// To the client. A request that is never shed has no permit.
+    Outside(Option<Permit>),
     /// To the task that has started the request with this index. A scan gets the reads of its keys in the same way.
     Task { id: OpId, index: usize },
 }
@@ -37,7 +39,7 @@ impl Origin {
 
 impl<T: Copy> ReplySlot<T> {
     pub(super) fn outside(caller: T, account: &Account) -> Self {
-        Self { origin: Origin::Outside, caller, reservation: account.reservation() }
+        Self { origin: Origin::Outside(None), caller, reservation: account.reservation() }
     }
 }
 
@@ -86,7 +88,14 @@ impl<T: Copy> Coordinator<T> {
     ) {
         let ReplySlot { origin, caller, reservation } = reply;
         match origin {
-            Origin::Outside => out.push(Effect::Respond { to: caller, result, reservation }),
+            Origin::Outside(permit) => {
+                if let Some(permit) = permit {
+                    let is_refused = matches!(result, Err(RequestError::Overloaded { .. }));
+                    let end = if is_refused { PermitEnd::Refused } else { PermitEnd::Responded };
+                    self.shedding.end(cluster.now.instant, permit, end);
+                }
+                out.push(Effect::Respond { to: caller, result, reservation });
+            }
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);

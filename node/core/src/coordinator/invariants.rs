@@ -15,6 +15,9 @@ impl<T: Copy> Coordinator<T> {
         let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
         ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
 
+        let permits_count = self.permits_of(|_| true).iter().filter(|permit| permit.is_counted).count();
+        ensure_count("requests under a concurrency limit", self.shedding.open_count(), permits_count)?;
+
         let rounds_count = count(|entry| entry.op.is_round());
         ensure_count("rounds of shared polls", self.shared_polls.rounds_count, rounds_count)?;
         ensure_count("open watches", self.watches.total(), count(|entry| entry.op.is_watch()) - rounds_count)?;

@@ -38,6 +38,7 @@ mod queries;
 mod scanning;
 mod shared_polls;
 mod shares;
+mod shedding;
 mod slow_validators;
 mod sums;
 mod tasks;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Endpoint;
-use shoal_protocol::client::{ClientResponse, Status};
+use shoal_protocol::client::{ClientRequest, ClientResponse, Status};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerResponse;
@@ -248,6 +248,9 @@ impl EventLoop<'_> {
                 self.connections.remove_client(connection);
                 self.token_checks.remove(connection);
             }
+            // The client has given up while its request waited for this loop.
+            Event::Request { call, reply_to, .. }
+                if reply_to.is_closed() && matches!(call.request, ClientRequest::Data(_)) => {}
             Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
                 Ok(caller) => {
                     let (connection, request) = self.connections.expect(reply_to);

@@ -13,7 +13,7 @@ use std::thread;
 
 use clap::Parser;
 use shoal_sim::cluster::mutant::Mutant;
-use shoal_sim::cluster::overload::{Figures, WORKLOADS, Workload};
+use shoal_sim::cluster::overload::{Figures, SPIKES, SpikeFigures, WORKLOADS};
 use shoal_sim::cluster::stories::STORIES;
 use shoal_sim::cluster::story::Story;
 use shoal_sim::cluster::{Options, Report, run};
@@ -24,10 +24,10 @@ struct Arguments {
     /// The seed.
     #[arg(required_unless_present = "overload")]
     seed: Option<u64>,
-    /// Measure what honest tenants get beside each hostile workload, instead of a history. For workloads that are named,
-    /// print details, too. With a small seed, run them only alone, with other start times.
+    /// Measure what honest tenants get beside each hostile workload, and the recovery from spikes, instead of a history. For
+    /// hostile workloads that are named, print details, too. With a small seed, run them only alone, with other start times.
     #[arg(long, num_args = 0.., value_name = "NAME", value_parser = workload)]
-    overload: Option<Vec<&'static Workload>>,
+    overload: Option<Vec<&'static str>>,
     /// Number of histories, with this seed and those after it. If there are several, only those that break a
     /// rule are printed, and a sum of all.
     #[arg(long, default_value_t = 1)]
@@ -76,9 +76,10 @@ fn story(name: &str) -> Result<&'static Story, String> {
     found.ok_or_else(|| format!("the stories are{}", names()))
 }
 
-fn workload(name: &str) -> Result<&'static Workload, String> {
-    let names = || WORKLOADS.iter().map(|known| format!("\n  {}", known.name)).collect::<String>();
-    Workload::named(name).ok_or_else(|| format!("the workloads are{}", names()))
+fn workload(name: &str) -> Result<&'static str, String> {
+    let all = || WORKLOADS.iter().map(|known| known.name).chain(SPIKES.iter().map(|known| known.name));
+    let names = || all().map(|known| format!("\n  {known}")).collect::<String>();
+    all().find(|known| *known == name).ok_or_else(|| format!("the workloads are{}", names()))
 }
 
 fn main() -> ExitCode {
@@ -97,19 +98,31 @@ fn main() -> ExitCode {
 }
 
 /// Runs the named workloads, or all. Returns how many of them broke a rule.
-fn measure(named: &[&Workload], seed: Option<u64>, out: &mut impl Write) -> io::Result<u64> {
+fn measure(named: &[&str], seed: Option<u64>, out: &mut impl Write) -> io::Result<u64> {
+    let is_chosen = |name: &'static str| named.is_empty() || named.contains(&name);
+    let mut workloads = WORKLOADS.iter().filter(|workload| is_chosen(workload.name));
     if let Some(seed) = seed {
-        named.iter().try_for_each(|workload| writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed)))?;
+        workloads.try_for_each(|workload| writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed)))?;
         return Ok(0);
     }
-    writeln!(out, "{}", Figures::HEAD)?;
     let mut broken_count = 0;
-    for workload in if named.is_empty() { WORKLOADS.iter().collect() } else { named.to_vec() } {
+    for (index, workload) in workloads.enumerate() {
+        if index == 0 {
+            writeln!(out, "{}", Figures::HEAD)?;
+        }
         let figures = workload.measure();
         writeln!(out, "{figures}")?;
         if !named.is_empty() {
             writeln!(out, "  {:.2?}\n  {:.2?}\n  {:.2?}", figures.alone, figures.beside_light, figures.beside_busy)?;
         }
+        broken_count += u64::from(!figures.findings.is_empty());
+    }
+    for (index, spike) in SPIKES.iter().filter(|spike| is_chosen(spike.name)).enumerate() {
+        if index == 0 {
+            writeln!(out, "{}", SpikeFigures::HEAD)?;
+        }
+        let figures = spike.measure();
+        writeln!(out, "{figures}")?;
         broken_count += u64::from(!figures.findings.is_empty());
     }
     Ok(broken_count)

@@ -2,11 +2,13 @@
 //!
 //! Shape: a hostile workload runs alone, then beside a light client, and then beside a busy honest tenant. Each has a
 //! credential of its own. The honest ones use node 0. At the end all clients stop, and the nodes must come to rest.
+//! `spikes` has the workloads of clients that time out and retry.
 //! Units: virtual time. The figures compare schedulers; they do not predict the speed of a real node.
 //! Source: docs/decisions/0083.
 
 mod driver;
 mod requests;
+mod spikes;
 mod workloads;
 
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use std::time::Duration;
 use shoal_protocol::id::Tenant;
 
 use self::driver::Driver;
+pub use self::spikes::{SPIKES, Spike, SpikeFigures};
 use self::workloads::{LIGHT, Load};
 pub use self::workloads::{WORKLOADS, Workload};
 

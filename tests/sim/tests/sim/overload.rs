@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_sim::cluster::overload::{WORKLOADS, Workload};
+use shoal_sim::cluster::overload::{SPIKES, WORKLOADS, Workload};
 use shoal_testkit::tier;
 
 /// The workloads that lower tiers run, too. They cover each queue, and take little real time.
@@ -31,5 +31,14 @@ fn credentials_share_processors_links_and_disks_by_their_weights() {
     for name in ["subjects", "two-readers", "two-writers"].into_iter().take(tier::count("workloads", [1, 2, 3])) {
         let [light, heavy] = [25, 400].map(|weight| Workload::named(name).unwrap().share_with(weight));
         assert!((0.5..2.0).contains(&light) && heavy >= 0.7, "{name}: {light:.2} and {heavy:.2} of the shares");
+    }
+}
+
+#[test]
+fn an_overload_ends_after_its_spike_although_clients_time_out_and_retry() {
+    for spike in SPIKES.iter().take(tier::count("spikes", [1, 3, SPIKES.len()])) {
+        let figures = spike.measure();
+        assert!(figures.timeouts_count + figures.errors_count > 0, "no overload: {figures:#?}");
+        assert!(figures.findings.is_empty(), "{figures:#?}");
     }
 }

@@ -22,8 +22,8 @@ use crate::cluster::world::{ClientMessage, Outcome, Outside, Wake, client_clock}
 
 #[derive(Debug)]
 pub(super) struct Driver {
-    sim: Sim,
-    dataset: Dataset,
+    pub(super) sim: Sim,
+    pub(super) dataset: Dataset,
     /// The hostile side, and the honest one.
     sides: [Party; 2],
     /// The running tasks. No number is used twice.
@@ -56,6 +56,11 @@ struct Task {
 impl Driver {
     /// Starts a cluster with the data that these loads need.
     pub(super) fn new(hostile: Load, honest: Load) -> Self {
+        Self::prepared_for(hostile.tasks.iter().chain(honest.tasks).map(|(_, kind)| *kind).collect())
+    }
+
+    /// Starts a cluster with the data for these kinds of requests. Client 0 is a user of the hostile credential.
+    pub(super) fn prepared_for(kinds: BTreeSet<RequestKind>) -> Self {
         let mut sim = quiet_with(NODES_COUNT, 0, |scenario| {
             scenario.is_loaded = true;
             scenario.storage.budget_bytes = 8 << 20;
@@ -73,7 +78,6 @@ impl Driver {
         sim.run_for(Duration::from_secs(2));
         sim.world.principals.insert(0, sides[0].user(0));
         sim.leave_session();
-        let kinds: BTreeSet<_> = hostile.tasks.iter().chain(honest.tasks).map(|(_, kind)| *kind).collect();
         for request in kinds.into_iter().flat_map(|kind| dataset.preparations(kind)) {
             sim.insist(0, &request).expect("a response").expect("the write succeeds");
         }
@@ -246,7 +250,7 @@ impl Party {
     }
 }
 
-const NODES_COUNT: usize = 3;
+pub(super) const NODES_COUNT: usize = 3;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// A time without requests after which a node remembers no client.
 const QUIET: Duration = Duration::from_secs(35);

@@ -35,6 +35,8 @@ pub(super) enum RequestKind {
     Scan,
     /// Examines these rows, and finds none.
     Query,
+    /// The same in all partitions.
+    KeyspaceQuery,
     /// Puts 16 KiB.
     MediumWrite,
     /// Puts 128 KiB.
@@ -101,7 +103,9 @@ impl Dataset {
             RequestKind::SetRead => {
                 each(32, &|n| operate(self.key("set", 0), patch(n, |element| ("set".into(), set_add(element)))))
             }
-            RequestKind::Scan | RequestKind::Query => each(ROWS_COUNT, &|n| operate(self.row(n), put(SMALL_BYTES))),
+            RequestKind::Scan | RequestKind::Query | RequestKind::KeyspaceQuery => {
+                each(ROWS_COUNT, &|n| operate(self.row(n), put(SMALL_BYTES)))
+            }
             RequestKind::CountersDelete => each(2 * MAPS_COUNT, &|n| {
                 operate(self.key("counters", n / 2), patch(n % 2, |field| (field.to_string(), INCREMENT)))
             }),
@@ -129,10 +133,12 @@ impl Dataset {
             RequestKind::SetRead => read(self.key("set", 0)),
             RequestKind::SetAdd => operate(self.key("set", 0), update("set", set_add(round))),
             RequestKind::Scan => data(DataRequest::Scan(scan())),
-            RequestKind::Query => {
+            RequestKind::Query | RequestKind::KeyspaceQuery => {
                 let never = Predicate { path: FieldPath::parse("absent").expect("a path"), test: Test::Exists(true) };
                 let query = Query { conditions: vec![never], ..Query::default() };
-                data(DataRequest::Find(Box::new(Find { scan: scan(), query, count: false })))
+                let scan =
+                    if kind == RequestKind::Query { scan() } else { Scan { scope: ScanScope::Keyspace, ..scan() } };
+                data(DataRequest::Find(Box::new(Find { scan, query, count: false })))
             }
             RequestKind::MediumWrite => self.put(self.key("medium", task), 16 << 10, occasion),
             RequestKind::LargeWrite => self.put(self.key("large", task * 8 + round % 8), LARGE_BYTES / 2, occasion),

@@ -1,0 +1,102 @@
+//! Load shedding: when requests are refused because earlier ones have timed out.
+
+use shoal_protocol::client::{Scan, ScanScope};
+use shoal_protocol::id::Tenant;
+
+use super::*;
+
+impl Scene {
+    /// Sends a request `count` times, and returns how many were admitted.
+    fn offer(&mut self, count: usize, request: impl Into<DataRequest>) -> usize {
+        let request: DataRequest = request.into();
+        self.trace.clear();
+        for _ in 0..count {
+            self.start(request.clone());
+        }
+        self.coordinator.check_invariants().unwrap();
+        count - self.trace.matches("response 9 overloaded").count()
+    }
+
+    fn hang_up_after(&mut self, ms: u64) {
+        self.wait(ms);
+        self.coordinator.forget(self.now.instant, |_| true);
+    }
+
+    /// Creates a coordinator whose clients have given up on their requests, and on the retries.
+    fn overloaded_by(request: impl Into<DataRequest>) -> Self {
+        let request: DataRequest = request.into();
+        let mut scene = Self { deadline: Duration::from_secs(10), ..Self::new() };
+        for _ in 0..2 {
+            assert_eq!(scene.offer(4, request.clone()), 4);
+            scene.hang_up_after(1_000);
+        }
+        scene
+    }
+
+    fn serve_reads_after(&mut self, ms: u64) {
+        self.now.instant = self.now.instant + Duration::from_millis(ms);
+        let state = self.state(&put(1));
+        for (request_id, _) in std::mem::take(&mut self.requests) {
+            self.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state.clone(), out));
+        }
+    }
+}
+
+#[test]
+fn responses_raise_the_concurrency_limit_and_timeouts_lower_it() {
+    let mut scene = Scene::overloaded_by(get(Some(1)));
+    assert_eq!(scene.offer(100, get(Some(1))), 16);
+    scene.serve_reads_after(10);
+    assert_eq!(scene.offer(100, get(Some(1))), 32);
+    scene.serve_reads_after(600);
+    assert_eq!(scene.offer(100, get(Some(1))), 36);
+    scene.hang_up_after(1_000);
+    assert_eq!(scene.offer(100, get(Some(1))), 16);
+    scene.wait(5_000);
+    assert_eq!(scene.offer(100, get(Some(1))), 100);
+}
+
+#[test]
+fn slow_responses_and_clients_that_exit_cause_no_refusals() {
+    let mut scene = Scene { deadline: Duration::from_secs(10), ..Scene::new() };
+    for _ in 0..3 {
+        assert_eq!(scene.offer(100, get(Some(1))), 100);
+        scene.hang_up_after(1_000);
+        assert_eq!(scene.offer(100, get(Some(1))), 100);
+        scene.serve_reads_after(3_000);
+    }
+}
+
+#[test]
+fn missed_deadlines_set_a_limit_until_a_lost_node_explains_them() {
+    let mut scene = Scene::new();
+    for admitted_count in [20, 20, 16] {
+        assert_eq!(scene.offer(20, write(None)), admitted_count);
+        scene.wait(1_000);
+    }
+    scene.down(3);
+    assert_eq!(scene.offer(20, write(None)), 20);
+}
+
+#[test]
+fn a_concurrency_limit_spares_other_classes_subjects_and_credentials() {
+    let mut scene = Scene::overloaded_by(write(None));
+    assert_eq!([scene.offer(20, write(None)), scene.offer(20, get(None))], [16, 20]);
+
+    let account = scene.coordinator.budget.account(Tenant { subject: 1, ..Tenant::from(scene.tenant) });
+    let call = Call { account, ..scene.call(DataRequest::from(write(None))) };
+    scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
+    assert_eq!(scene.coordinator.shedding.open_count(), 17);
+    scene.tenant = "bob";
+    assert_eq!(scene.offer(20, write(None)), 20);
+}
+
+#[test]
+fn abandoned_pages_keep_their_places_until_the_replicas_respond() {
+    let scan = DataRequest::Scan(Scan::new(KeyspaceId(7), ScanScope::Collection("c".into()), 10));
+    let mut scene = Scene::overloaded_by(scan.clone());
+    scene.wait(3_000);
+    assert_eq!(scene.offer(4, scan.clone()), 0);
+    scene.serve_reads_after(0);
+    assert_eq!(scene.offer(4, scan), 2);
+}
