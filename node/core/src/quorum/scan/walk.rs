@@ -17,12 +17,12 @@ use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
 use shoal_storage::rules::Rule;
 
-use super::EXAMINED_ROWS_MAX;
 use super::copies::{Content, EXAMINED_PAGES_MAX, RowCopies};
 use super::feeds::{Feed, FeedState, Feeds};
 use super::lists::Portion;
 use super::plan::QueryPlan;
 use super::selection::{Position, Selection};
+use super::{EXAMINED_ROWS_MAX, STEP_WEIGHT_MAX};
 use crate::quorum::{ClusterView, OpContext, VIEW_RETRY};
 
 /// The merge of one plan.
@@ -239,7 +239,7 @@ impl ListWalk {
                 let portion = Portion {
                     detail: self.detail(selection, list, list.evaluator(cx.cluster.me) == Some(*node)),
                     is_local: *node == cx.cluster.me,
-                    ..self.portion(cx, list, wanted)
+                    ..self.portion(cx, selection, list, wanted)
                 };
                 by_node.entry(*node).or_default().push((at, self.plan.request(selection, &list.list, after, portion)));
             }
@@ -285,12 +285,16 @@ impl ListWalk {
     }
 
     /// Returns a list's even share of the page, and more in proportion to what it has given so far.
-    fn portion(&self, cx: &OpContext<'_>, list: &Feeds, wanted: usize) -> Portion {
+    fn portion(&self, cx: &OpContext<'_>, selection: &Selection, list: &Feeds, wanted: usize) -> Portion {
         let rows = 1 + (2 * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
         let pool = cx.response_bytes_max as u64 / 2;
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
-        let bytes = pool / self.lists.len() as u64 + earned;
+        let mut bytes = pool / self.lists.len() as u64 + earned;
+        if !self.query.is_empty() {
+            // Otherwise the replica with the query would end its response early, and the others would read in vain.
+            bytes = bytes.min((STEP_WEIGHT_MAX / (2 + selection.query.passes_count())) as u64);
+        }
         Portion {
             rows_max: u32::try_from(rows.min(wanted).min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(bytes.min(pool)).unwrap_or(u32::MAX),
