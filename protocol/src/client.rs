@@ -282,7 +282,7 @@ pub struct Written {
     pub fallbacks: u8,
     /// Sealed context of the delta. A read with it as `min_ctx` includes this write.
     pub context: EncodedContext,
-    /// Whether fewer acknowledgements were requested than the keyspace's `w`.
+    /// Whether fewer acknowledgements were requested than the keyspace's `w`, or if an index may not list a sloppy write yet.
     pub weak: bool,
     /// The latest date of the values in the delta.
     pub hlc: Hlc,
@@ -301,9 +301,9 @@ pub struct Row {
     pub collection: Bytes,
     /// The key.
     pub key: Bytes,
-    /// Canonical bytes of the merged object; empty if values were not requested.
+    /// Canonical bytes of the merged object; empty if values were not requested. Under `Query::select`, a JSON text.
     pub object: Bytes,
-    /// The object's sealed context; `None` if values were not requested.
+    /// The object's sealed context; `None` if values were not requested, or only some fields.
     pub context: Option<EncodedContext>,
 }
 

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::access::is_within;
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use crate::codec;
+use crate::error::RequestError;
 pub use crate::id::IndexId;
-use crate::id::{KeyspaceId, Partition};
+use crate::id::{KeyspaceId, Partition, ReplicationClass};
 use crate::query::{FieldPath, TERM_KEY_BYTES_MAX};
 
 /// An index of a keyspace.
@@ -22,25 +23,57 @@ pub struct Index {
     pub name: String,
     /// What is indexed. Cannot be changed.
     pub spec: IndexSpec,
+    /// Whether the index lists merged values.
+    pub stage: IndexStage,
 }
 
-/// The rows and the field of an index.
+/// Whether an index lists *merged values*, which several writes make together: sums, and combinations of fields.
+/// The stage only grows. Source: docs/design/queries.md#compound-indexes-and-sums.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum IndexStage {
+    /// The index has one field, which has had no addition. Writes need no read.
+    #[default]
+    Plain,
+    /// Writes end with a read, and anti-entropy repairs the earlier ones.
+    Repairing,
+    /// Writes end with a read, and each read quorum has a copy with all acknowledged ones.
+    Merged,
+}
+
+/// The rows and the fields of an index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IndexSpec {
     /// A collection with those below it, as in grants; empty for the whole keyspace.
     pub collection: Bytes,
-    /// The field.
-    pub path: FieldPath,
+    /// 1 to `INDEX_PATHS_MAX` different fields: those that queries test for equality, then the one that they sort by.
+    pub paths: Vec<FieldPath>,
     /// Whether the index serves queries of the whole keyspace, rather than of one collection at a time. `collection`
     /// must then be empty. Under layout `key`, nodes set this themselves.
     pub across: bool,
 }
 
 impl IndexSpec {
+    /// Checks the paths.
+    ///
+    /// # Errors
+    /// `BadRequest` if there are none or too many, or if one is repeated or is `__key__`.
+    pub fn check(&self) -> Result<(), RequestError> {
+        let reason = if !(1..=INDEX_PATHS_MAX).contains(&self.paths.len()) {
+            format!("an index has 1 to {INDEX_PATHS_MAX} paths")
+        } else if self.paths.iter().any(FieldPath::is_key) {
+            "`__key__` needs no index; leave it out".to_owned()
+        } else if self.paths.iter().enumerate().any(|(at, path)| self.paths[..at].contains(path)) {
+            "the paths of an index must differ".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::BadRequest { reason })
+    }
+
     /// Returns the id, a hash. Equal indexes of a keyspace therefore share their entries.
     #[must_use]
     pub fn id(&self) -> IndexId {
-        let hash = blake3::hash(&codec::encode(&(&self.collection, &self.path, self.across)));
+        let hash = blake3::hash(&codec::encode(&(&self.collection, &self.paths, self.across)));
         IndexId(u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at])))
     }
 
@@ -131,28 +164,52 @@ pub struct IndexProgress {
     pub bytes: u64,
 }
 
-/// A request for a page of an index in one partition.
+/// A request for a page of an index: the union of some ranges in some partitions, in one order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerLookup {
-    /// The partition.
-    pub partition: Partition,
+    /// The class of the partitions.
+    pub class: ReplicationClass,
+    /// Their indexes.
+    pub partitions: Vec<u16>,
     /// The keyspace.
     pub keyspace: KeyspaceId,
     /// The index.
     pub index: IndexId,
     /// The collection. An index with `across` ignores it.
     pub collection: Bytes,
-    /// The lower bound, inclusive. Bounds can have any bytes.
-    pub from: IndexEntry,
-    /// The upper bound, exclusive.
-    pub to: Option<IndexEntry>,
+    /// They can overlap.
+    pub ranges: Vec<LookupRange>,
     /// Descending order.
     pub reverse: bool,
     /// Most entries, 1..=`LOOKUP_COUNT_MAX`. A page also ends after `LOOKUP_BYTES_MAX`.
     pub entries_max: u32,
 }
 
+/// Consecutive entries of an index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LookupRange {
+    /// The bytes with which their terms begin. The bounds and the page leave them out, so they do not affect the order.
+    pub prefix: Bytes,
+    /// The lower bound, inclusive. Bounds can have any bytes.
+    pub from: IndexEntry,
+    /// The upper bound, exclusive.
+    pub to: Option<IndexEntry>,
+}
+
 impl PeerLookup {
+    /// Returns the partitions with their class.
+    pub fn each_partition(&self) -> impl Iterator<Item = Partition> {
+        self.partitions.iter().map(move |&index| Partition { class: self.class, index })
+    }
+
+    /// Returns the memory of the ranges.
+    #[must_use]
+    pub fn query_bytes(&self) -> usize {
+        let bounds = self.ranges.iter().flat_map(|range| range.to.iter().chain([&range.from]));
+        let rest = self.ranges.iter().map(|range| size_of::<LookupRange>() + range.prefix.len());
+        bounds.map(IndexEntry::bytes_count).chain(rest).sum()
+    }
+
     /// Returns the most bytes that the entries of the page can have, without its wild rows.
     #[must_use]
     pub fn entries_bytes_max(&self) -> usize {
@@ -173,6 +230,12 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
+    /// Returns the bytes of the term and the names.
+    #[must_use]
+    pub fn bytes_count(&self) -> usize {
+        self.term.len() + self.collection.len() + self.key.len()
+    }
+
     /// Returns the least bound above this entry.
     #[must_use]
     pub fn successor(&self) -> Self {
@@ -196,13 +259,15 @@ impl IndexPage {
     /// Returns the bytes of all terms and names.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
-        let entries = self.entries.iter().map(|entry| entry.term.len() + entry.collection.len() + entry.key.len());
+        let entries = self.entries.iter().map(IndexEntry::bytes_count);
         entries.chain(self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len())).sum()
     }
 }
 
 /// Most indexes of a keyspace.
 pub const INDEXES_COUNT_MAX: usize = 8;
+/// Most paths of an index. Each can add `TERM_KEY_BYTES_MAX` to an entry.
+pub const INDEX_PATHS_MAX: usize = 4;
 /// Most wild rows that a replica names.
 pub const WILD_COUNT_MAX: usize = 1_000;
 /// Most entries in a page: as many as a scan reads rows at a time.

@@ -4,6 +4,7 @@
 
 pub(crate) mod directory_check;
 pub(crate) mod groups;
+pub(crate) mod index_repair;
 pub mod issuers;
 pub mod metadata;
 pub mod quotas;

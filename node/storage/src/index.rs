@@ -1,25 +1,31 @@
 //! Secondary indexes of a store: their definitions, and lookups.
 //!
 //! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is a term of one of its
-//! sides, unless that side is wild. So no write reads its row.
+//! sides, unless that side is wild. So no write reads its row, except for compound indexes and sums (`whole_rows`).
 //! Source: docs/design/storage.md#indexes.
 //! Invariants: a page names every row that had a term in its range throughout the lookup, and may name others. It leaves
 //! only when the deltas that have shaped it are synced.
 
 pub(crate) mod entry;
+pub(crate) mod first;
 pub(crate) mod postings;
+mod whole_rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{IndexId, KeyspaceId, Lsn};
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexProgress, IndexSpec, PeerLookup};
+use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
+use shoal_protocol::index::{
+    IndexEntry, IndexPage, IndexProgress, IndexSpec, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX,
+};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
 use self::entry::{EntryRange, Section};
+use self::first::FirstEntries;
+use self::whole_rows::WholeRows;
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
 use crate::key::RowKey;
@@ -37,19 +43,41 @@ pub struct LookupId(pub u64);
 #[derive(Clone, Debug)]
 pub struct LookupRequest {
     pub(crate) id: LookupId,
+    pub(crate) partitions: Vec<Partition>,
+    /// The section that is being searched.
     pub(crate) section: Section,
     pub(crate) across: bool,
-    /// The requested range and that of the wild rows, each with its first postings.
-    pub(crate) ranges: [(EntryRange, Vec<Arc<[u8]>>); 2],
-    /// The last delta that has changed the partition's postings.
+    /// Whether some rows are wild only until they are read, or until the index is merged.
+    is_unsettled: bool,
+    /// The requested ranges in that section, and that of the wild rows. Both come with the entries found so far.
+    pub(crate) searches: [(Vec<EntryRange>, FirstEntries); 2],
+    /// The last delta that has changed the postings of the partitions.
     pub(crate) lsn: Lsn,
+}
+
+impl LookupRequest {
+    /// Prepares the search of a partition.
+    pub(crate) fn move_to(&mut self, partition: Partition) {
+        self.section.partition = partition;
+        for range in self.searches.iter_mut().flat_map(|(ranges, _)| ranges) {
+            range.move_to(partition);
+        }
+    }
+
+    fn page(&self) -> IndexPage {
+        let [(_, requested), (_, wild)] = &self.searches;
+        let names = wild.iter().filter_map(|(_, whole)| entry::decode(whole, self.across));
+        let wild = wild.has_all().then(|| names.map(|entry| (entry.collection, entry.key)).collect());
+        IndexPage { entries: requested.decode(self.across), finished: requested.has_all(), wild }
+    }
 }
 
 /// The result of a `LookupRequest`.
 #[derive(Clone, Debug)]
 pub struct LookedUp {
     pub(crate) request: LookupRequest,
-    pub(crate) page: Result<IndexPage, LookupError>,
+    /// An error concerns the last section that was searched.
+    pub(crate) result: Result<(), LookupError>,
 }
 
 /// Why a rows file cannot name all keys.
@@ -72,6 +100,8 @@ pub struct IndexStats {
     pub entries: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
+    /// Whether the only field of the index has had additions.
+    pub has_sums: bool,
 }
 
 impl IndexStats {
@@ -80,6 +110,7 @@ impl IndexStats {
         self.rows_left += other.rows_left;
         self.entries += other.entries;
         self.bytes += other.bytes;
+        self.has_sums |= other.has_sums;
     }
 
     #[must_use]
@@ -99,15 +130,14 @@ pub(crate) struct Lookups {
     backfilling: BTreeSet<(KeyspaceId, IndexId)>,
     backfilled: Option<RowKey>,
     backfill_at: Instant,
+    /// `Postings::summed_count` at the last backfill.
+    summed_count: usize,
+    whole: WholeRows,
 }
 
 impl Lookups {
     pub(crate) fn release(&mut self, synced: Lsn, events: &mut Vec<StoreEvent>) {
         events.extend(self.held.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, event)| event));
-    }
-
-    pub(crate) fn next_backfill(&self) -> Option<Instant> {
-        (!self.backfilling.is_empty()).then_some(self.backfill_at)
     }
 }
 
@@ -131,7 +161,9 @@ impl Store {
             IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
         });
         stats.add(&self.memtables.postings.stats(keyspace, index));
-        stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)));
+        stats.rows_left += u64::from(
+            self.lookups.backfilling.contains(&(keyspace, index)) || self.lookups.whole.is_pending(keyspace, index),
+        );
         stats
     }
 
@@ -140,7 +172,8 @@ impl Store {
     /// # Errors
     /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`: the engine has failed.
     pub fn look_up(&mut self, lookup: &PeerLookup, out: &mut Vec<StoreEffect>) -> Result<LookupId, Refusal> {
-        let PeerLookup { partition, keyspace, index, .. } = *lookup;
+        let PeerLookup { keyspace, index, .. } = *lookup;
+        let partition = lookup.each_partition().next().ok_or(Refusal::Malformed)?;
         if !self.progress.serving {
             return Err(Refusal::Storage);
         }
@@ -149,74 +182,110 @@ impl Store {
             return Err(Refusal::NotIndexed);
         }
 
-        // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
-        let (section, postings) = (Section { partition, keyspace, index }, &self.memtables.postings);
-        let ranges = section.ranges(lookup, spec.across).map(|range| {
-            let first = postings.first(&range);
-            (range, first)
-        });
+        let is_merged = self.lookups.whole.is_merged(keyspace, index);
+        if spec.paths.len() > 1 && !is_merged {
+            return Err(Refusal::NotIndexed);
+        }
+
+        let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
+        let (section, across) = (Section { partition, keyspace, index }, spec.across);
+        let own = (!across).then_some(&lookup.collection[..]);
+        let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
+        let searches = [
+            (ranges, FirstEntries::new(lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize, lookup.reverse)),
+            (vec![section.wild_range(own, is_merged)], FirstEntries::new(WILD_COUNT_MAX, false)),
+        ];
         self.lookups.count += 1;
-        let id = LookupId(self.lookups.count);
-        let request = LookupRequest { id, section, across: spec.across, ranges, lsn: postings.last(partition) };
+        let (id, partitions) = (LookupId(self.lookups.count), lookup.each_partition().collect());
+        let mut request =
+            LookupRequest { id, partitions, section, across, is_unsettled, searches, lsn: Lsn::default() };
+
+        // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
+        let postings = &self.memtables.postings;
+        for partition in lookup.each_partition() {
+            request.move_to(partition);
+            request.lsn = request.lsn.max(postings.last(partition));
+            for (ranges, page) in &mut request.searches {
+                for range in ranges.iter() {
+                    postings.search(range, page);
+                }
+            }
+        }
         out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
         Ok(id)
     }
 
     pub(crate) fn looked_up(&mut self, done: LookedUp, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let LookedUp { request, page } = done;
-        if page.as_ref().is_ok_and(|page| self.is_mostly_stale(&request, page)) {
+        let LookedUp { request, result } = done;
+        if result.is_ok() && self.is_mostly_stale(&request) {
             self.sweeper.want_flush();
         }
-        let page = page.map_err(|error| match error {
+        let page = result.map(|()| request.page()).map_err(|error| match error {
             LookupError::Unbuilt | LookupError::Quarantined => Refusal::NotIndexed,
             LookupError::Stray(key) => {
                 self.rebuild_index(request.section.partition, key, out);
                 Refusal::NotIndexed
             }
         });
+        let page = page.and_then(|page| {
+            if page.wild.is_none() && request.is_unsettled { Err(Refusal::NotIndexed) } else { Ok(page) }
+        });
         self.lookups.held.push((request.lsn, StoreEvent::LookedUp { id: request.id, page }));
         self.lookups.release(self.synced(), events);
     }
 
     /// Returns whether a flush would probably remove most entries of a page, as at the head of a queue.
-    fn is_mostly_stale(&self, request: &LookupRequest, page: &IndexPage) -> bool {
-        let LookupRequest { section, across, .. } = *request;
-        let is_stale = |IndexEntry { term, collection, key }: &&IndexEntry| {
-            let place = Place { keyspace: section.keyspace, collection: collection.clone(), key: key.clone() };
-            self.memtables.is_active(&RowKey::new(section.partition, &place))
-                && !self.memtables.postings.has(&section.entry(across, term, collection, key))
+    fn is_mostly_stale(&self, request: &LookupRequest) -> bool {
+        let row_of = |whole: &[u8]| {
+            let (section, IndexEntry { collection, key, .. }) =
+                (Section::of(whole)?, entry::decode(whole, request.across)?);
+            Some(RowKey::new(section.partition, &Place { keyspace: section.keyspace, collection, key }))
         };
-        page.entries.iter().take(2 * STALE_COUNT).filter(is_stale).count() >= STALE_COUNT
+        let first = request.searches[0].1.iter().take(2 * STALE_COUNT).map(|(_, whole)| &whole[..]);
+        let stored = first.filter(|whole| !self.memtables.postings.has(whole));
+        stored.filter_map(row_of).filter(|row| self.memtables.is_active(row)).count() >= STALE_COUNT
     }
 
     /// Starts again with a replayed memtable, which has no postings.
     pub(crate) fn reopen_indexes(&mut self) {
         self.lookups.held.clear();
+        self.lookups.whole.reopen();
         self.begin_backfill(ids(&self.rules.indexes));
+    }
+
+    /// Returns when `backfill` is due. That is also after the first addition to an indexed field, which the node must learn of.
+    pub(crate) fn next_backfill(&self) -> Option<Instant> {
+        let Lookups { backfilled, whole, summed_count, backfill_at, .. } = &self.lookups;
+        let has_news = *summed_count != self.memtables.postings.summed_count();
+        (backfilled.is_some() || has_news || self.progress.serving && whole.has_work()).then_some(*backfill_at)
     }
 
     /// Adds the postings of some older deltas, if that is due. They can be far larger than these, and then wait for a flush.
     pub(crate) fn backfill(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
-        if self.lookups.next_backfill().is_some_and(|at| at <= now) {
+        if self.next_backfill().is_some_and(|at| at <= now) {
             self.lookups.backfill_at = now + BACKFILL_PERIOD;
-            if self.memtables.bytes() < self.budget.memtables_bytes_max() {
+            if self.lookups.backfilled.is_some() && self.memtables.bytes() < self.budget.memtables_bytes_max() {
                 self.backfill_step();
             }
+            self.read_whole_rows(out);
+            self.lookups.summed_count = self.memtables.postings.summed_count();
             self.flush_when_big(out);
         }
     }
 
     fn backfill_step(&mut self) {
-        self.lookups.backfilled = self.memtables.backfill(&self.rules.indexes, self.lookups.backfilled.take());
-        if self.lookups.backfilled.is_none() {
-            self.lookups.backfilling.clear();
+        let Lookups { backfilled, backfilling, whole, .. } = &mut self.lookups;
+        *backfilled = self.memtables.backfill(&self.rules.indexes, backfilled.take(), whole);
+        if backfilled.is_none() {
+            backfilling.clear();
+            whole.end_backfill();
         }
     }
 
     fn begin_backfill(&mut self, indexes: BTreeSet<(KeyspaceId, IndexId)>) {
         self.lookups.backfilling.extend(indexes);
         self.lookups.backfilled = None;
-        if !self.lookups.backfilling.is_empty() {
+        if !self.lookups.backfilling.is_empty() || self.lookups.whole.is_backfilling() {
             self.backfill_step();
         }
     }

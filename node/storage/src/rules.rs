@@ -201,8 +201,16 @@ pub enum Rule {
     PageWaitsForAllLists,
     /// A cursor tells apart the rows with equal terms.
     CursorHasKey,
+    /// A write under an index of merged values ends with a read that repairs its replicas.
+    WritesEndWithRepair,
+    /// An index lists merged values only after anti-entropy has repaired the earlier writes.
+    EarlierWritesAreRepaired,
     /// A listing of keys reads each row on which replicas differ.
     DifferingSummariesAreRead,
+    /// One lookup covers only partitions that have the same replicas, and a node refuses it unless it holds them all.
+    EachPartitionHasQuorum,
+    /// The matches that one replica finds in a range count only if the others have the same digest of it.
+    RangesAreCompared,
 }
 
 impl Rule {
@@ -221,7 +229,7 @@ impl Rule {
     ];
 
     /// The rules of queries.
-    pub const QUERIES: [Self; 10] = [
+    pub const QUERIES: [Self; 14] = [
         Self::QuorumNamesKeys,
         Self::CaughtUpNamesKeys,
         Self::NamedKeysAreRead,
@@ -230,6 +238,10 @@ impl Rule {
         Self::OwnPositionOnly,
         Self::PageWaitsForAllLists,
         Self::CursorHasKey,
+        Self::EachPartitionHasQuorum,
+        Self::RangesAreCompared,
+        Self::WritesEndWithRepair,
+        Self::EarlierWritesAreRepaired,
         Self::DifferingSummariesAreRead,
         Self::IndexesAreBuilt,
     ];

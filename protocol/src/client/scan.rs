@@ -67,7 +67,8 @@ impl Scan {
     /// Returns whether a key meets `prefix`, `from` and `to`.
     #[must_use]
     pub fn selects(&self, key: &[u8]) -> bool {
-        key.starts_with(&self.prefix)
+        // On some processors, `memcmp` is slow at the dangling address of an empty slice.
+        (self.prefix.is_empty() || key.starts_with(&self.prefix))
             && self.from.as_deref().is_none_or(|from| from <= key)
             && self.to.as_deref().is_none_or(|to| key < to)
     }
@@ -98,7 +99,7 @@ pub struct Find {
     pub scan: Scan,
     /// The conditions and the order. The order is descending if the query or the scan says `reverse`.
     pub query: Query,
-    /// Whether the page has only the number of its rows. Its cursor then continues only a count.
+    /// Whether the page has only the number of its rows, and the query's aggregates. Its cursor then continues only a count.
     pub count: bool,
 }
 
@@ -122,9 +123,12 @@ pub struct Page {
     /// Number of rows that were examined for this page, including deleted ones and those that did not match.
     #[serde(default)]
     pub examined: u32,
-    /// The name of the index that has named the rows.
+    /// The name of the index that has named the rows. Commas separate those that have served an `or` together.
     #[serde(default)]
     pub index: Option<String>,
+    /// The value of each aggregate of the query over the rows that `count` counts, as JSON. `Totals` combines pages.
+    #[serde(default)]
+    pub aggregates: Vec<String>,
 }
 
 /// The cursor of a page. Its text form is base64url without padding, and is the same in all clients.

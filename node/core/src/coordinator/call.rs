@@ -1,20 +1,23 @@
 //! The way of a response: to the client, or back to the task that has made the request.
 
-use shoal_protocol::client::DataRequest;
+use shoal_protocol::client::{ClientResponse, DataRequest};
+use shoal_protocol::error::RequestError;
 
+use super::admission::shedding::{Permit, PermitEnd};
 use super::{Call, ClusterView, Coordinator, Effect, OpId, RunningOp, Step};
 use crate::admission::{Account, Reservation};
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::READ_WITHIN;
 use crate::quorum::{CONFIRMED_ROWS_MAX, size};
 use crate::task::confirming::Confirming;
+use crate::task::read_after_write::ReadAfterWrite;
 use crate::task::{RequestResult, Task};
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// To the client.
-    Outside,
+    /// To the client. A request that is never shed has no permit.
+    Outside(Option<Permit>),
     /// To the task that has started the request with this index. A scan gets the reads of its keys in the same way.
     Task { id: OpId, index: usize },
 }
@@ -37,7 +40,7 @@ impl Origin {
 
 impl<T: Copy> ReplySlot<T> {
     pub(super) fn outside(caller: T, account: &Account) -> Self {
-        Self { origin: Origin::Outside, caller, reservation: account.reservation() }
+        Self { origin: Origin::Outside(None), caller, reservation: account.reservation() }
     }
 }
 
@@ -63,14 +66,20 @@ impl<T: Copy> Coordinator<T> {
             }
             let reservation = std::mem::replace(&mut entry.reservation, rest);
             let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
-            match (entry.op.unconfirmed_keyspace(), result) {
-                (Some(keyspace), Ok(response)) => {
+            let read_after = if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
+            match (entry.op.unconfirmed_keyspace(), read_after, result) {
+                (_, Some(place), Ok(ClientResponse::Written(written))) => {
+                    let task = ReadAfterWrite::new(*place, written, entry.op.is_relaxed());
+                    let node = Call::of_node(reply.reservation.account().clone(), deadline);
+                    self.start_task(cluster, reply, node.with(Task::ReadAfterWrite(Box::new(task))), out);
+                }
+                (Some(keyspace), _, Ok(response)) => {
                     let task = Task::Confirming(Box::new(Confirming::new(keyspace, entry.op.is_pinned(), response)));
                     let deadline = if entry.op.is_round() { now + READ_WITHIN } else { deadline };
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
                     self.start_task(cluster, reply, node.with(task), out);
                 }
-                (_, result) => self.deliver(cluster, reply, result, out),
+                (_, _, result) => self.deliver(cluster, reply, result, out),
             }
         }
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
@@ -86,7 +95,14 @@ impl<T: Copy> Coordinator<T> {
     ) {
         let ReplySlot { origin, caller, reservation } = reply;
         match origin {
-            Origin::Outside => out.push(Effect::Respond { to: caller, result, reservation }),
+            Origin::Outside(permit) => {
+                if let Some(permit) = permit {
+                    let is_refused = matches!(result, Err(RequestError::Overloaded { .. }));
+                    let end = if is_refused { PermitEnd::Refused } else { PermitEnd::Responded };
+                    self.shedding.end(cluster.now.instant, permit, end);
+                }
+                out.push(Effect::Respond { to: caller, result, reservation });
+            }
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);

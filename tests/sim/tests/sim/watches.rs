@@ -61,11 +61,13 @@ fn one_copy_of_a_large_object_moves_for_a_watch_or_a_scan_at_a_node_without_it()
     let scope = ScanScope::Partition(Stage::place(app, 0).partition(LWW.class).index);
     let (prefix, (cursor, r, from, to)) = (Bytes::new(), Default::default());
     let scan = Scan { keyspace: app, scope, prefix, cursor, reverse: false, limit: 10, values: true, r, from, to };
+    let mut copies_count = 0;
     for node in 0..4 {
         let [_, _, bytes] = stage.traffic(|stage| {
             let response = stage.send(node, DataRequest::Scan(scan.clone()));
             assert!(matches!(response, Ok(ClientResponse::Page(page)) if page.rows[0].object.len() as u64 > BYTES));
         });
-        assert_eq!(bytes / BYTES, 1);
+        copies_count += bytes / BYTES;
     }
+    assert_eq!(copies_count, 1, "the replicas need only digests");
 }

@@ -7,6 +7,7 @@ use shoal_protocol::layout::NodeRole;
 
 use super::changes::{KeyspaceCall, KeyspaceResult};
 use super::checkpoint::MetadataBlob;
+use super::indexes::{DefinitionId, IndexRepair};
 use super::intents::IntentCall;
 use super::layouts::StoresId;
 use super::stability::Stability;
@@ -85,6 +86,8 @@ pub enum MetadataInput {
     Retire { layout: LayoutId },
     /// A day has begun, this store has made progress with it, or the horizon has moved.
     Stability(Box<Stability>),
+    /// An index needs merged values, or their repair has made progress.
+    Index(DefinitionId, Box<IndexRepair>),
     /// The state of a `Persist` is on stable storage.
     Persisted {
         /// The version from the effect.

@@ -115,7 +115,7 @@ impl MetadataState {
     }
 
     /// Returns the fingerprint of everything that decides where data is: layouts, votes, retirements,
-    /// incarnations, the horizon. It leaves out the evidence of rebalancing, which changes often and has no effect
+    /// incarnations, the horizon; and of the indexes that writes must know. It leaves out the evidence of rebalancing, which changes often and has no effect
     /// until a layout is retired.
     #[must_use]
     pub fn view(&self) -> ViewId {
@@ -128,7 +128,7 @@ impl MetadataState {
             stability: Stability { horizon: self.stability.horizon.clone(), ..Stability::default() },
             ..Self::default()
         };
-        ViewId(view.fingerprint().0)
+        ViewId(view.fingerprint().0 ^ fingerprint(&self.keyspaces.index_fence()))
     }
 
     /// Computes the fingerprint of the whole state.

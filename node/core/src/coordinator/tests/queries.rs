@@ -5,14 +5,14 @@ mod rows;
 
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
 use shoal_protocol::conditional::Ballot;
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup};
 use shoal_protocol::object::{Digest, Versioned};
-use shoal_protocol::peer::{PeerScan, RowSummary};
+use shoal_protocol::peer::PeerScan;
 use shoal_protocol::query::{IndexTerms, QueryForm};
 
 use super::*;
 
-/// A coordinator with three equal replicas.
+/// A coordinator with three replicas, which are equal except for `missed`.
 struct Cluster {
     scene: Scene,
     /// The objects of each partition.
@@ -26,8 +26,15 @@ struct Cluster {
     building: Vec<u64>,
     /// A replica that does not respond.
     silent: Option<u64>,
-    /// Bytes of all responses for the last page.
+    /// The keys that the scans of a replica lack.
+    missed: BTreeSet<(u64, Bytes)>,
+    /// A replica, and a partition whose lookups it refuses.
+    quarantined: Vec<(u64, u16)>,
+    /// Bytes of all responses for the last page, and of those from other nodes.
     moved_bytes: usize,
+    remote_bytes: usize,
+    /// Requests of the last page for its lists.
+    requests_count: usize,
     /// Round trips of the last page.
     rounds_count: usize,
 }
@@ -53,6 +60,10 @@ impl Cluster {
             rights: Rights::ALL,
             building,
             silent,
+            missed: BTreeSet::new(),
+            quarantined: Vec::new(),
+            remote_bytes: 0,
+            requests_count: 0,
             moved_bytes,
             rounds_count,
         }
@@ -79,24 +90,29 @@ impl Cluster {
 
     /// Indexes the present rows of the whole keyspace.
     fn index(&mut self, path: &str, across: bool) {
-        let spec = IndexSpec { collection: Bytes::new(), path: path.parse().unwrap(), across };
+        let spec = IndexSpec { collection: Bytes::new(), paths: vec![path.parse().unwrap()], across };
         for (partition, rows) in &self.rows {
             for ((collection, key), object) in rows {
-                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.path).into_keys().into_iter();
+                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.paths[0]).into_keys().into_iter();
                 let entries =
                     terms.map(|term| IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() });
                 self.entries.entry((path.into(), *partition)).or_default().extend(entries);
             }
         }
-        self.scene.indexes.entry(place().keyspace).or_default().push(Index { id: spec.id(), name: path.into(), spec });
+        self.scene.indexes.entry(place().keyspace).or_default().push(Index {
+            id: spec.id(),
+            name: path.into(),
+            spec,
+            stage: IndexStage::Plain,
+        });
     }
 
     fn page(&mut self, find: &Find) -> Result<Page, RequestError> {
         let call = Call { rights: self.rights.clone(), ..self.scene.call(DataRequest::Find(Box::new(find.clone()))) };
         let (mut call, mut responses) = (Some(call), Vec::new());
-        (self.moved_bytes, self.rounds_count) = (0, 0);
+        (self.moved_bytes, self.remote_bytes, self.requests_count, self.rounds_count) = (0, 0, 0, 0);
         loop {
-            let mut requests = Vec::new();
+            let mut requests: Vec<OutgoingRequest<u8>> = Vec::new();
             self.scene.run(|coordinator, view, out| {
                 if let Some(call) = call.take() {
                     coordinator.start(view, 9, call, out);
@@ -108,8 +124,13 @@ impl Cluster {
                 requests.extend(std::iter::from_fn(|| coordinator.poll_request()));
             });
             requests.retain(|sent| Some(sent.to.0) != self.silent);
-            responses.extend(requests.iter().map(|sent| (sent.request_id, self.serve(sent))));
-            self.moved_bytes += responses.iter().map(|(_, response)| response.shown_bytes()).sum::<usize>();
+            for sent in &requests {
+                let response = self.serve(sent.to.0, &sent.request);
+                self.moved_bytes += response.shown_bytes();
+                self.remote_bytes += if sent.to.0 == 1 { 0 } else { response.shown_bytes() };
+                self.requests_count += usize::from(sent.request.place().is_none());
+                responses.push((sent.request_id, response));
+            }
             if !responses.is_empty() {
                 self.rounds_count += 1;
             } else if let Some(response) = self.scene.response.take() {
@@ -134,18 +155,22 @@ impl Cluster {
         }
     }
 
-    fn serve(&self, sent: &OutgoingRequest<u8>) -> PeerResponse {
-        if let ReplicaRequest::Scan(scan) = &sent.request {
-            return self.scan(scan);
+    fn serve(&self, node: u64, request: &ReplicaRequest) -> PeerResponse {
+        if let ReplicaRequest::Batch { lists, .. } = request {
+            return PeerResponse::Batch(lists.iter().map(|list| self.serve(node, &list.clone().into())).collect());
         }
-        if let ReplicaRequest::Lookup(lookup) = &sent.request {
-            return if self.building.contains(&sent.to.0) {
+        if let ReplicaRequest::Scan(scan) = request {
+            return self.scan(node, scan);
+        }
+        if let ReplicaRequest::Lookup(lookup) = request {
+            let is_damaged = lookup.partitions.iter().any(|index| self.quarantined.contains(&(node, *index)));
+            return if self.building.contains(&node) || is_damaged {
                 PeerResponse::Refused(Refusal::NotIndexed)
             } else {
                 self.lookup(lookup)
             };
         }
-        let place = sent.request.place().unwrap();
+        let place = request.place().unwrap();
         let at = (place.collection.clone(), place.key.clone());
         // An entry without a row stands for an object that fits into no frame.
         let Some(object) = self.rows[&place.partition(CLASS).index].get(&at).cloned() else {
@@ -158,13 +183,14 @@ impl Cluster {
         PeerResponse::State { digest: Digest::of_encoded(&self.scene.digest_key, place, &object), object }
     }
 
-    fn scan(&self, scan: &PeerScan) -> PeerResponse {
+    fn scan(&self, node: u64, scan: &PeerScan) -> PeerResponse {
         let mut all: Vec<_> = self.rows.get(&scan.partition.index).into_iter().flatten().collect();
         all.retain(|(at, _)| scan.collection.as_ref().is_none_or(|collection| *collection == at.0));
         all.retain(|(at, _)| {
             scan.after.as_ref().is_none_or(|after| if scan.reverse { *at < after } else { *at > after })
         });
         all.retain(|(at, _)| scan.from.iter().all(|from| *from <= at.1) && scan.to.iter().all(|to| at.1 < *to));
+        all.retain(|(at, _)| !self.missed.contains(&(node, at.1.clone())));
         if scan.reverse {
             all.reverse();
         }
@@ -176,21 +202,22 @@ impl Cluster {
             }
         }
         let finished = rows.len() == all.len();
-        if scan.summarize.is_none_or(|summarize| bytes <= summarize.above_bytes) {
-            return PeerResponse::Rows { rows, finished };
-        }
-        let summary = |object: Bytes| RowSummary { digest: Digest(0), bytes: object.len() as u32, may_be_live: true };
-        PeerResponse::Summaries {
-            rows: rows.into_iter().map(|(c, key, object)| (c, key, summary(object))).collect(),
-            finished,
-        }
+        scan.response(rows, finished, &self.scene.digest_key, &mut 0)
     }
 
     fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {
         let index = self.scene.indexes[&lookup.keyspace].iter().find(|index| index.id == lookup.index).unwrap();
-        let all = self.entries.get(&(index.name.clone(), lookup.partition.index)).into_iter();
-        let mut entries: Vec<_> =
-            all.flat_map(|all| all.range(&lookup.from..lookup.to.as_ref().unwrap())).cloned().collect();
+        let mut found = BTreeSet::new();
+        for all in lookup.partitions.iter().filter_map(|partition| self.entries.get(&(index.name.clone(), *partition)))
+        {
+            for LookupRange { prefix, from, to } in &lookup.ranges {
+                let whole =
+                    |at: &IndexEntry| IndexEntry { term: [&prefix[..], &at.term[..]].concat().into(), ..at.clone() };
+                let within = all.range(whole(from)..whole(to.as_ref().unwrap()));
+                found.extend(within.map(|at| IndexEntry { term: at.term.slice(prefix.len()..), ..at.clone() }));
+            }
+        }
+        let mut entries: Vec<IndexEntry> = found.into_iter().collect();
         entries.retain(|entry| index.spec.across || entry.collection == lookup.collection);
         if lookup.reverse {
             entries.reverse();
@@ -265,9 +292,15 @@ fn all_plans_give_the_same_rows() {
         cluster.wild = Some(vec!["00011", "00017"]);
         cluster
     });
-    for conditions in
-        [r#""a":3"#, r#""a":{"in":[1,3]},"b":1"#, r#""a":{"gt":2}"#, r#""a":{"lt":4},"b":{"ge":1}"#, r#""a":{"in":[]}"#]
-    {
+    for conditions in [
+        r#""a":3"#,
+        r#""a":{"in":[1,3]},"b":1"#,
+        r#""a":{"gt":2}"#,
+        r#""a":{"lt":4},"b":{"ge":1}"#,
+        r#""a":{"in":[]}"#,
+        r#""or":[{"a":3},{"b":1}]"#,
+        r#""b":{"ne":0},"or":[{"a":{"gt":4}},{"a":{"in":[1,5]}}]"#,
+    ] {
         for order in ["null", r#""a""#, r#""b""#] {
             for more in [r#""limit":1"#, r#""limit":3,"reverse":true"#, r#""from":"00008","to":"00031""#] {
                 let query = find(&format!(r#"{{"where":{{{conditions}}},"order":{order},{more}}}"#));

@@ -16,6 +16,10 @@ use crate::cluster::dice::Dice;
 pub(super) struct Filter {
     /// The operand of each path and operator.
     pub(super) conditions: BTreeMap<&'static str, BTreeMap<&'static str, Value>>,
+    /// The branches of an `or`, which have only conditions.
+    pub(super) or: Vec<Filter>,
+    /// The path whose sum and maximum a count asks for.
+    pub(super) aggregated: Option<&'static str>,
     pub(super) order: Option<&'static str>,
     pub(super) reverse: bool,
 }
@@ -32,21 +36,52 @@ impl Filter {
     pub(super) fn draw(dice: &mut Dice) -> Self {
         let order = dice.percent(50).then(|| dice.pick(&PATHS));
         let mut filter = Self { order, reverse: dice.percent(40), ..Self::default() };
+        if dice.percent(30) {
+            let paths = dice.pick(&COMPOUNDS);
+            filter = Self { reverse: filter.reverse, ..Self::served_by(dice, paths) };
+            if dice.percent(70) {
+                return filter;
+            }
+        }
         for _ in 0..dice.pick(&[0, 1, 1, 1, 2]) {
-            let operator = dice.pick(&["eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "ne", "exists"]);
-            let operand = match operator {
-                "prefix" => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1]))),
-                "in" => (0..3).map(|_| draw_scalar(dice)).collect(),
-                "exists" => json!(dice.percent(50)),
-                _ => draw_scalar(dice),
-            };
-            filter.conditions.entry(dice.pick(&PATHS)).or_default().insert(operator, operand);
+            filter.add_condition(dice);
+        }
+        for _ in 0..dice.pick(&[0, 0, 0, 0, 0, 2, 3]) {
+            let mut branch = Self::default();
+            for _ in 0..dice.pick(&[1, 1, 2]) {
+                branch.add_condition(dice);
+            }
+            filter.or.push(branch);
         }
         filter
     }
 
+    fn add_condition(&mut self, dice: &mut Dice) {
+        let operator = dice.pick(&["eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "in", "ne", "exists"]);
+        let operand = match operator {
+            "prefix" => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1]))),
+            "in" => (0..dice.pick(&[2, 3, 7])).map(|_| draw_scalar(dice)).collect(),
+            "exists" => json!(dice.percent(50)),
+            _ => draw_scalar(dice),
+        };
+        self.conditions.entry(dice.pick(&PATHS)).or_default().insert(operator, operand);
+    }
+
+    /// Draws a query for an index of these paths.
+    pub(super) fn served_by(dice: &mut Dice, paths: &[&'static str]) -> Self {
+        let conditions = paths.iter().rev().skip(1).map(|path| (*path, BTreeMap::from([("eq", draw_scalar(dice))])));
+        Self { conditions: conditions.collect(), order: paths.last().copied(), ..Self::default() }
+    }
+
     pub(super) fn query(&self) -> Query {
-        let form = json!({"where": self.conditions, "order": self.order, "reverse": self.reverse});
+        let mut form = json!({"where": self.conditions, "order": self.order, "reverse": self.reverse});
+        if !self.or.is_empty() {
+            form["where"]["or"] = self.or.iter().map(|branch| json!(branch.conditions)).collect();
+        }
+        if let Some(path) = self.aggregated {
+            form["sum"] = json!(path);
+            form["max"] = json!(path);
+        }
         QueryForm::parse(&form.to_string()).expect("drawn queries are valid").query
     }
 
@@ -61,16 +96,28 @@ impl Filter {
         if !paths.all(|(path, tests)| tests.iter().all(|(operator, operand)| holds(path, operator, operand))) {
             return None;
         }
+        if !self.or.is_empty() && self.or.iter().all(|branch| branch.term(reading).is_none()) {
+            return None;
+        }
         self.order_path().map_or(Some(Scalar::Null), |path| Some(self.first(reading, path)?.0))
     }
 
     /// Returns whether all `readings` owe their term to the same write, in each field whose index can serve the query.
     pub(super) fn has_same_write(&self, readings: &[&Reading]) -> bool {
         let equalities = self.conditions.iter().filter(|(_, tests)| tests.contains_key("eq")).map(|(path, _)| *path);
-        equalities.chain(self.order_path()).all(|path| {
-            let writes = readings.iter().map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
-            writes.fold(Edits::MAX, |common, writes| common & writes) != 0
-        })
+        let is_steady = |branch: &Self| {
+            let compares = |operator: &&str| !["ne", "exists"].contains(operator);
+            let mut compared = branch.conditions.iter().filter(|(_, tests)| tests.keys().any(compares));
+            readings.iter().all(|reading| branch.term(reading).is_some())
+                && compared.all(|(path, _)| branch.has_same_write_at(readings, path))
+        };
+        equalities.chain(self.order_path()).all(|path| self.has_same_write_at(readings, path))
+            && (self.or.is_empty() || self.or.iter().any(is_steady))
+    }
+
+    fn has_same_write_at(&self, readings: &[&Reading], path: &str) -> bool {
+        let writes = readings.iter().map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
+        writes.fold(Edits::MAX, |common, writes| common & writes) != 0
     }
 
     fn order_path(&self) -> Option<&'static str> {
@@ -120,7 +167,15 @@ fn terms(reading: &Reading, path: &str) -> impl Iterator<Item = (Scalar, Edits)>
     values(reading, path).flat_map(|(value, writes)| scalars(&value).into_iter().map(move |term| (term, writes)))
 }
 
-fn scalars(value: &Value) -> Vec<Scalar> {
+/// Returns each list of terms that a document may show at `path`: those of one sibling, or of all elements of a set.
+pub(super) fn shown_terms(reading: &Reading, path: &str) -> Vec<Vec<Scalar>> {
+    let pointer = format!("/{}", path.replace('.', "/"));
+    let all = |reading: &Reading| terms(reading, path).map(|(term, _)| term).collect::<Vec<_>>();
+    let siblings = reading.keys().filter(|(field, _)| pointer.starts_with(field.as_str()));
+    siblings.map(|pair| all(&Reading::from([(pair.clone(), 0)]))).chain([all(reading)]).collect()
+}
+
+pub(super) fn scalars(value: &Value) -> Vec<Scalar> {
     match value {
         Value::Null => vec![Scalar::Null],
         Value::Bool(value) => vec![Scalar::Bool(*value)],
@@ -143,5 +198,7 @@ pub(super) fn draw_scalar(dice: &mut Dice) -> Value {
 
 /// The paths of conditions, orders and indexes. `a` is drawn most often, because it has all types.
 pub(super) const PATHS: [&str; 4] = ["a", "a", "b", "m.c"];
+/// The paths of compound indexes.
+pub(super) const COMPOUNDS: [&[&str]; 4] = [&["b", "a"], &["b", "a"], &["a", "m.c"], &["b", "m.c", "a"]];
 /// Texts are sorted by so many of their first bytes.
 const ORDERED_BYTES: usize = 1_024;

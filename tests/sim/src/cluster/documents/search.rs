@@ -10,9 +10,11 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{DataRequest, Find, KeyspaceLayout, Page, Row, Scan, ScanScope};
 use shoal_protocol::object::{Object, View};
+use shoal_protocol::query::AggregateFunction;
 
-use super::filter::{Filter, Scalar};
+use super::filter::{Filter, PATHS, Scalar, shown_terms};
 use super::ledger::{Document, Reading, Window, content};
+use super::totals::TotalBounds;
 use crate::cluster::dice::Dice;
 use crate::cluster::world::World;
 
@@ -35,20 +37,18 @@ impl Search {
             Scan::new(keyspace, ScanScope::Collection(collection), dice.pick(&[1, 1, 2, 3, 100]))
         };
         let [from, to, prefix] = ["11", "2", "1"].map(|key| dice.percent(10).then(|| Bytes::from(key)));
-        let filter = Filter::draw(dice);
+        let counts = dice.percent(20);
+        let aggregated = (counts && dice.percent(60)).then(|| dice.pick(&PATHS));
+        let filter = Filter { aggregated, ..Filter::draw(dice) };
         let (prefix, reverse, values) = (prefix.unwrap_or_default(), filter.reverse, dice.percent(80));
-        Self {
-            scan: Scan { from, to, prefix, reverse, values, ..scan },
-            filter,
-            counts: dice.percent(15),
-            pages: Vec::new(),
-        }
+        Self { scan: Scan { from, to, prefix, reverse, values, ..scan }, filter, counts, pages: Vec::new() }
     }
 
     /// Returns the request for the next page.
     pub(super) fn request(&self) -> DataRequest {
         let scan = Scan { cursor: self.pages.last().and_then(|(_, page)| page.cursor.clone()), ..self.scan.clone() };
-        if self.filter.conditions.is_empty() && self.filter.order.is_none() && !self.counts {
+        if self.filter.conditions.is_empty() && self.filter.or.is_empty() && self.filter.order.is_none() && !self.counts
+        {
             return DataRequest::Scan(scan);
         }
         DataRequest::Find(Box::new(Find { scan, query: self.filter.query(), count: self.counts }))
@@ -118,12 +118,23 @@ impl Search {
         };
         let window = Window { time: *first.time.start()..=*last.time.end() };
         let (mut least, mut most) = (0, 0);
+        let mut totals = self.filter.aggregated.map(|path| (path, TotalBounds::new()));
         for document in documents {
             let readings = document.readings(&window);
             let terms: BTreeSet<_> = readings.iter().map(|reading| self.filter.term(reading.as_ref()?)).collect();
             let present: Vec<&Reading> = readings.iter().flatten().collect();
             most += if readings.is_empty() { document.writes.len() } else { terms.iter().flatten().count() };
-            if terms.len() != 1 || terms.contains(&None) || !self.filter.has_same_write(&present) {
+            let is_sure = terms.len() == 1 && !terms.contains(&None) && self.filter.has_same_write(&present);
+            totals = totals.filter(|_| !readings.is_empty());
+            if let Some((path, bounds)) = &mut totals {
+                let matching = present.iter().filter(|reading| self.filter.term(reading).is_some());
+                let mut choices: Vec<_> = matching.flat_map(|reading| shown_terms(reading, path)).collect();
+                choices.extend((!is_sure).then(Vec::new));
+                for _ in terms.iter().flatten() {
+                    bounds.add(&choices);
+                }
+            }
+            if !is_sure {
                 continue;
             }
 
@@ -136,6 +147,11 @@ impl Search {
             }
         }
 
+        if let Some((_, bounds)) = totals {
+            world.count("aggregates judged");
+            let sum_index = usize::from(self.filter.query().aggregates[0].function != AggregateFunction::Sum);
+            bounds.check(&Vec::from_iter(self.pages.iter().map(|(_, page)| page)), sum_index)?;
+        }
         let count: usize = self.pages.iter().map(|(_, page)| page.count as usize).sum();
         if (least..=most).contains(&count) {
             Ok(())

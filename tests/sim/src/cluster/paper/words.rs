@@ -169,6 +169,8 @@ impl Tale {
             PeerResponse::Metadata { .. }
             | PeerResponse::Rows { .. }
             | PeerResponse::Summaries { .. }
+            | PeerResponse::Ranges(_)
+            | PeerResponse::Batch(_)
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::ChangedKeys { .. }
