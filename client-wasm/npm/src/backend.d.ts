@@ -40,8 +40,8 @@ export class SigningKey {
 export function grant(texts: TemplateStringsArray, ...names: string[]): string;
 
 export interface IndexDefinition {
-  /** The field, as in a query: `'customer.city'`. */
-  path: string;
+  /** One to four fields, as in a query. `['state', 'placed']` serves queries that name one `state`, and sort or filter by `placed`. */
+  paths: readonly string[];
   /** The collection, with those below it as in grants. Default: all of them. */
   collection?: string;
   /** Whether it serves queries of the whole keyspace. */
@@ -61,7 +61,7 @@ export interface Index extends Readonly<IndexDefinition> {
  * Calls fail with a `ShoalError`: `offline` if no node responds, `forbidden` if the token lacks `admin` for a change, or `admin:*` to create a keyspace.
  *
  * ```js
- * await new Indexes({ nodes, keyspace: 'docs', token }).create('due', { collection: 'todos', path: 'due' }, { wait: true });
+ * await new Indexes({ nodes, keyspace: 'docs', token }).create('due', { collection: 'todos', paths: ['due'] }, { wait: true });
  * ```
  */
 export class Indexes {

@@ -2,16 +2,18 @@
 
 import { ShoalError } from './errors.js';
 import { COUNTER, FLAG, Handle, MAP, REGISTER, SET, checkKey } from './handles.js';
-import { count, find } from './http.js';
+import { aggregate, find } from './http.js';
 import { stringify } from './json.js';
-import { Live, countOf, select } from './live.js';
+import { Live, liveTotals, select, totalsOf } from './live.js';
 import { Observable, nextTask } from './observable.js';
-import { Query } from './query.js';
-import { rowOf } from './views.js';
+import { Query, check } from './query.js';
+import { projectionOf, rowOf } from './views.js';
 
 // Most rows in one call of a feed's listener, and the time after which the next call waits for another task.
 const FEED_ROWS = 200;
 const FEED_MS = 10;
+
+const remoteRow = (access) => ({ collection, context, ...row }) => ({ ...row, ...(!access.name && { collection }), pending: false });
 
 // What collections and documents share. `access` is the client's part for one path (`Shoal.#access`). `form` converts rows:
 // `local(key, reading)` and `remote(row)` to results, and `changed(key, reading)` for the feed. Each may leave a row out.
@@ -59,15 +61,24 @@ export class Source extends Observable {
   async find(query, options) {
     const { rows, name, ask } = this.#access;
     const checked = new Query(query, name);
-    if (await this.#mustAsk(options)) return find(ask, query, options?.signal, this.#form.remote, rows.digits);
-    const page = await select(name, rows, checked, this.#form.local);
+    for (const { name } of checked.aggregates) check(false, name, 'aggregates return no rows; use `aggregate`');
+    const { local, remote, digits } = this.#formOf(checked);
+    if (await this.#mustAsk(options)) return find(ask, query, options?.signal, remote, digits);
+    const page = await select(name, rows, checked, local);
     return { ...page, complete: true, index: null, examined: rows.size, fromCache: this.state !== 'live' };
   }
 
   async count(query, options) {
+    return (await this.aggregate(query, options)).count;
+  }
+
+  async aggregate(query, options) {
     const { rows, name, ask } = this.#access;
     const checked = new Query(query, name);
-    return (await this.#mustAsk(options)) ? count(ask, query, options?.signal) : countOf(name, rows, checked);
+    check(!query?.select, 'count', 'a count returns no rows; remove `select`');
+    const { result } = await ((await this.#mustAsk(options)) ? aggregate(ask, query, options?.signal) : totalsOf(name, rows, checked));
+    if (result.error) throw result.error;
+    return result;
   }
 
   live(query) {
@@ -75,7 +86,8 @@ export class Source extends Observable {
     const [checked, id] = [new Query(query, name), stringify(query)];
     let live = this.#lives.get(id)?.deref();
     if (!live) {
-      this.#lives.set(id, new WeakRef((live = new Live(name, rows, checked, this.#form.local))));
+      live = checked.aggregates[0] ? liveTotals(name, rows, checked) : new Live(name, rows, checked, this.#formOf(checked).local);
+      this.#lives.set(id, new WeakRef(live));
       this.#collected.register(live, id);
     }
     return live;
@@ -83,6 +95,12 @@ export class Source extends Observable {
 
   onChanges(listener, options) {
     return feed(this.source, this.#form.changed, listener, options?.prefix);
+  }
+
+  // Selected fields pass no schema, and are no read on which a write could build.
+  #formOf({ select }) {
+    if (select.length === 0) return { ...this.#form, digits: this.source.digits };
+    return { local: (key, reading) => projectionOf(key, reading, select), remote: remoteRow(this.#access) };
   }
 
   async #mustAsk({ signal, fromNodes } = {}) {
@@ -98,7 +116,7 @@ export class Collection extends Source {
   constructor(access) {
     super(access, {
       local: rowOf,
-      remote: ({ collection, context, ...row }) => ({ ...row, ...(!access.name && { collection }), pending: false }),
+      remote: remoteRow(access),
       changed: (key, reading) => ({ key, pending: reading.pending, get value() { return rowOf(key, reading).value; } }),
     });
     this.#access = access;

@@ -68,8 +68,8 @@ export class Documents extends Source {
     return super.find(byKey(query), options);
   }
 
-  count(query, options) {
-    return super.count(byKey(query), options);
+  aggregate(query, options) {
+    return super.aggregate(byKey(query), options);
   }
 
   live(query) {
@@ -149,11 +149,12 @@ export class Documents extends Source {
 
 // Returns a query in which `id` names the key.
 function byKey(query) {
-  if (query?.order === 'id') query = { ...query, order: KEY };
-  if (!Object.hasOwn(query?.where ?? {}, 'id')) return query;
-  const { id, ...where } = query.where;
-  return { ...query, where: { ...where, [KEY]: id } };
+  const path = (text) => (Array.isArray(text) ? text.map(path) : text === 'id' ? KEY : text);
+  const where = (conditions) => mapEntries(conditions, ([name, tests]) => [path(name), Array.isArray(tests) ? tests.map(where) : tests]);
+  return mapEntries(query, ([name, value]) => [name, name === 'where' ? where(value) : /order|select|sum|min|max/.test(name) ? path(value) : value]);
 }
+
+const mapEntries = (value, change) => (isObject(value) ? Object.fromEntries(Object.entries(value).map(change)) : value);
 
 // Returns a view that has only the expiries of a row's `lifetime`.
 const viewOf = ({ expires_at, fields }) => [{

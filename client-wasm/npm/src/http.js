@@ -6,6 +6,7 @@ import { ShoalError } from './errors.js';
 import { stringify } from './json.js';
 import { PAGE_ROWS, Query } from './query.js';
 import { exactValues } from './terms.js';
+import { Totals, operandsOfPage } from './totals.js';
 
 export async function keyspaces(options, signal) {
   return request(options, 'keyspaces', signal);
@@ -40,14 +41,15 @@ export async function find(ask, query, signal, convert, digits) {
   return all;
 }
 
-export async function count(ask, query, signal) {
-  new Query(query);
-  for (let sum = 0, cursor = query?.cursor; ; ) {
+// Returns the totals of all pages.
+export async function aggregate(ask, query, signal) {
+  const checked = new Query(query);
+  for (let totals = new Totals(checked), cursor = query?.cursor; ; ) {
     const page = await ask({ ...query, cursor, limit: PAGE_ROWS_MAX, count: true }, signal);
     if (!page.complete) throw new ShoalError('limit', 'a row is too large');
-    sum += page.count;
+    totals.add(operandsOfPage(checked, page), page.count);
     cursor = page.cursor;
-    if (!cursor) return sum;
+    if (!cursor) return totals;
   }
 }
 

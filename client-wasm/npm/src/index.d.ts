@@ -252,7 +252,7 @@ export interface Query {
   /** The path of the field to sort by; rows without it are left out. Default: the only field with a range, or else the key. */
   order?: string;
   reverse?: boolean;
-  /** Most rows, from 1. Default: 100 for `find`, all for `live`. `count` ignores it. */
+  /** Most rows, from 1. Default: 100 for `find`, all for `live`. Counts and aggregates ignore it. */
   limit?: number;
   /** Continues after an earlier page of this query, which any client or node may have returned. With the opposite `reverse`, goes back. */
   cursor?: string | null;
@@ -267,8 +267,50 @@ export interface Query {
 /**
  * Up to 16 conditions that must all hold: `{ done: false, due: { ge: 1, lt: 20 }, 'customer.city': { in: ['Oslo'] } }`.
  * In a path a dot separates fields, and a backslash escapes a dot, a comma or a backslash.
+ *
+ * One branch of `or` must hold as well: `{ done: false, or: [{ urgent: true }, { due: { lt: 5 } }] }`. All branches together have up to
+ * 32 conditions and 100 values. A branch has no `or`, and no condition on the key.
  */
-export type Where = { readonly [path: string]: Scalar | Conditions };
+export type Where = { readonly [path: string]: Scalar | Conditions | readonly Branch[] };
+
+/** `undefined` gives `bad_query`. It is listed because TypeScript infers it for the fields of the other branches. */
+export type Branch = { readonly [path: string]: Scalar | Conditions | undefined };
+
+/** One path, or several. */
+export type Paths = string | readonly string[];
+
+export interface SelectQuery extends Query {
+  /** Up to 32 fields to return: `['title', 'customer.city']`. */
+  select: Paths;
+}
+
+/** A row of a query with `select`. No schema checks it, so rows that are `invalid` as documents come, too. */
+export interface Projection<T = unknown> extends Pick<Row, 'key' | 'collection' | 'pending'> {
+  /** The selected fields that the row has, nested as in the row: `{ customer: { city: 'Oslo' } }`. They must not be changed. */
+  readonly fields: unknown extends T ? { readonly [name: string]: Json } : Selected<T>;
+}
+
+export type Selected<T> = T extends readonly (infer E)[] ? readonly Selected<E>[] : { readonly [K in keyof T]?: Selected<T[K]> };
+
+/** Up to 8 aggregates in all. Each element of an array counts, and of concurrent values only the one that is shown. */
+export type AggregateQuery = Query & { sum?: Paths; min?: Paths; max?: Paths } & ({ sum: Paths } | { min: Paths } | { max: Paths });
+
+/** The aggregates of all matching rows, valid or not, by path. */
+export interface Aggregates {
+  readonly count: number;
+  /** Of the numbers; 0 if there are none. It is rounded only at the end, so 0.1 and 0.2 give 0.3. An integer beyond 2^53 is a `bigint`. */
+  readonly sum: { readonly [path: string]: number | bigint };
+  /** In the order `false`, `true`, numbers, texts; `null` if there is no such value. */
+  readonly min: { readonly [path: string]: Scalar };
+  readonly max: { readonly [path: string]: Scalar };
+}
+
+export interface LiveAggregates extends Aggregates {
+  /** The same as in `Rows`. */
+  readonly complete: boolean;
+  /** The `limit` with which `aggregate` would fail. The aggregates that exceed it are missing. */
+  readonly error?: ShoalError;
+}
 
 /** A comparison holds only within one type. Of an array, a set or siblings, one element must meet all comparisons. */
 export interface Conditions {
@@ -340,7 +382,7 @@ export interface Row<T = unknown> {
 export type CollectionState = 'loading' | 'cached' | 'live' | 'forbidden' | 'gone';
 
 export interface CollectionOptions {
-  /** With `false`, the collection is not downloaded: `get`, `find` and `count` ask the nodes. Writes still work offline. */
+  /** With `false`, the collection is not downloaded: `get`, `find`, `count` and `aggregate` ask the nodes. Writes still work offline. */
   keep?: boolean;
 }
 
@@ -358,8 +400,8 @@ export interface Changed<T> {
   readonly pending: boolean;
 }
 
-/** What `Documents` and `Collection` share. Queries return `R`, and the feed has values of type `V`. */
-export interface Source<R, V> extends Observable<CollectionState> {
+/** What `Documents` and `Collection` share. Queries return `R`, the feed has values of type `V`, and `S` is what is stored. */
+export interface Source<R, V, S = V> extends Observable<CollectionState> {
   readonly path: string;
   readonly state: CollectionState;
   /**
@@ -379,6 +421,8 @@ export interface Source<R, V> extends Observable<CollectionState> {
   release(): void;
   /** Deletes the content of a key, whatever its type. */
   delete(key: string): Write;
+  /** Returns a page of rows with only the selected fields. */
+  find(query: SelectQuery, options?: FindOptions): Promise<Page<Projection<S>>>;
   /**
    * Returns a page of rows. If this browser keeps the collection, they come from its copy once that is loaded, and include pending
    * writes. Otherwise they come from the nodes, without pending writes. Can fail with `not_available_offline` or `needs_index`.
@@ -386,6 +430,15 @@ export interface Source<R, V> extends Observable<CollectionState> {
   find(query?: Query, options?: FindOptions): Promise<Page<R>>;
   /** Returns the number of rows on all pages, valid or not. Fails like `find`, and with `unavailable` if too few replicas respond. */
   count(query?: Query, options?: FindOptions): Promise<number>;
+  /**
+   * Returns sums, minima and maxima: `(await orders.aggregate({ sum: 'cents' })).sum.cents`. Fails like `count`, and with `limit` if a sum
+   * has over 400 digits on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
+   */
+  aggregate(query: AggregateQuery, options?: FindOptions): Promise<Aggregates>;
+  /** Follows aggregates of this browser's copy. It keeps all matching rows in memory, and adds them up again when one changes. */
+  live(query: AggregateQuery): Live<LiveAggregates>;
+  /** Follows rows with only the selected fields. */
+  live(query: SelectQuery): Live<Rows<Projection<S>>>;
   /**
    * Returns the rows of this browser's copy with pending writes, and keeps them up to date. A row is the same object until it
    * changes or is acknowledged. Equal queries give the same object, so a component can call this while it renders.
@@ -401,14 +454,14 @@ export interface Source<R, V> extends Observable<CollectionState> {
 
 /**
  * JSON objects that merge by field. The `id` of a document is its key: it is not stored as a field, and hides a field of that name.
- * It works in `where` and `order`. Results are the output of the schema, and must not be changed; other conditions apply
+ * It works in `order`, and in `where` outside of `or`. Results are the output of the schema, and must not be changed; other conditions apply
  * to the stored fields.
  *
  * Each write has up to 256 fields, and shows whole or not at all, here and for all other readers. It replaces what this tab shows.
  * If the browser does not have the collection, or if another writer has changed the type of one of its fields, it replaces what the
  * nodes have when it is delivered. A write that the schema refuses throws `invalid`, with `problem.issues`.
  */
-export interface Documents<T, In = T> extends Source<T, T> {
+export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   /** Creates a document, or replaces all of it. The default `id` is random. */
   insert(document: In | Omit<In, 'id'>): Write & { readonly id: string };
   /**
@@ -422,6 +475,8 @@ export interface Documents<T, In = T> extends Source<T, T> {
   get(id: string, options?: { signal?: AbortSignal }): Promise<T | null>;
   /** Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid. */
   live(id: string): Live<T | null | undefined>;
+  live(query: AggregateQuery): Live<LiveAggregates>;
+  live(query: SelectQuery): Live<Rows<Projection<Omit<In, 'id'>>>>;
   live(query?: Query): Live<Rows<T>>;
   /** Whether a write to the document has not reached enough nodes yet. */
   pending(id: string): boolean;

@@ -5,9 +5,10 @@
 // of the result, or nothing to leave the row out.
 // Invariant: after a scan, `#top` has all matches before `#bound`.
 
-import { Observable, nextTask } from './observable.js';
+import { Derived, Observable, nextTask } from './observable.js';
 import { bisect } from './pages.js';
 import { PAGE_ROWS } from './query.js';
+import { Totals, operandsOfRow } from './totals.js';
 import { rowOf } from './views.js';
 
 const SLICE_MS = 8;
@@ -35,13 +36,26 @@ export async function select(name, rows, query, shape) {
   return { rows: [...live.value], cursor: live.value.cursor };
 }
 
-export async function countOf(name, rows, query, shape) {
-  let count = 0;
+export async function totalsOf(name, rows, query) {
+  const totals = new Totals(query);
   await inSlices(rows, rows.scan(query, (key, glance) => {
-    const reading = query.match(name, key, glance) && (shape ? rows.peek(key) : glance);
-    if (reading?.view.length && (!shape || shape(key, reading))) count++;
+    // Which of several types a row shows depends on all its fields, so a glance serves only a count.
+    const reading = query.match(name, key, glance) && (query.aggregates[0] ? rows.peek(key) : glance);
+    if (reading?.view.length) totals.add(query.aggregates[0] ? operandsOfRow(query, reading) : []);
   }));
-  return count;
+  return totals;
+}
+
+// Follows the aggregates of a query. A change decodes one row, and adds up the operands of all matches again.
+export function liveTotals(name, rows, query) {
+  query.limit = Infinity;
+  const live = new Live(name, rows, query, (_, reading) => operandsOfRow(query, reading));
+  let matches, result;
+  return new Derived(live, () => {
+    if (matches === live.value) return result;
+    matches = live.value;
+    return (result = { ...matches.reduce((totals, one) => totals.add(one), new Totals(query)).result, complete: matches.complete });
+  });
 }
 
 export class Live extends Observable {

@@ -15,18 +15,23 @@ export const exactValues = new WeakMap();
 export function termOf(value) {
   if (value === null) return '\x01';
   if (typeof value === 'boolean') return value ? '\x02\x01' : '\x02\x00';
-  if (isText(value)) return value.startsWith(MARK) ? numberTerm(value.slice(MARK.length)) : `\x04${utf8(value)}`;
+  if (isText(value)) return value.startsWith(MARK) ? numberTerm(value) : `\x04${utf8(value)}`;
   if (typeof value === 'number' || typeof value === 'bigint') return numberTerm(value);
 }
 
-function numberTerm(text) {
-  const [, sign, whole, fraction, power] = /(-?)(\d*)\.?(\d*)e?(.*)/i.exec(text);
+// Returns the sign, DIGITS and e of a number 0.DIGITS × 10^e, which may be marked. Zero has no digits.
+export function decimalOf(number) {
+  const [, sign, whole, fraction, power] = /(-?)(\d*)\.?(\d*)e?(.*)/i.exec(isText(number) ? number.slice(MARK.length) : number);
   const digits = /[1-9](.*[1-9])?/.exec(whole + fraction);
+  return digits ? [sign, digits[0], +power + whole.length - digits.index] : ['', '', 0];
+}
+
+function numberTerm(number) {
+  const [sign, digits, exponent] = decimalOf(number);
   if (!digits) return '\x03\x80\0\0';
-  const exponent = +power + whole.length - digits.index;
   const fits = Math.abs(exponent) < EXPONENT_MAX;
   const head = 0xc000 + (fits ? exponent : Math.sign(exponent) * EXPONENT_MAX);
-  const bytes = `${String.fromCharCode(head >> 8, head & 255)}${fits ? digits[0] : 1}\0`;
+  const bytes = `${String.fromCharCode(head >> 8, head & 255)}${fits ? digits : 1}\0`;
   return `\x03${sign ? bytes.replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) ^ 255)) : bytes}`;
 }
 
@@ -50,7 +55,7 @@ export function valuesAt(view, path, depth = 0, found = []) {
   return found;
 }
 
-const members = (values, name) => values.flat().filter((one) => isObject(one) && Object.hasOwn(one, name)).map((one) => one[name]);
+export const members = (values, name) => values.flat().filter((one) => isObject(one) && Object.hasOwn(one, name)).map((one) => one[name]);
 
 // A *position* is [collection, key], or [collection, key, sort key, path] in the order of a field, as binary strings.
 export const compare = (a, b) => order(a[2], b[2]) || order(a[0], b[0]) || order(a[1], b[1]);

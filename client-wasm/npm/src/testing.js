@@ -10,7 +10,8 @@ import { PAGE_ROWS, Query } from './query.js';
 import init, { Sandbox } from './sandbox.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore } from './store.js';
-import { Reading, rowOf } from './views.js';
+import { Totals, operandsOfRow } from './totals.js';
+import { Reading, projectionOf, rowOf } from './views.js';
 
 // How long a client waits for a change before the node responds that there was none.
 const LAPSE_MS = 10_000;
@@ -89,13 +90,18 @@ class Node {
     const matches = all.flatMap(([collection, key, ...told]) => {
       const reading = new Reading(told);
       const match = query.match(collection, key, reading);
-      return match ? [{ ...match, row: { collection, ...rowOf(key, reading) } }] : [];
+      return match ? [{ ...match, collection, reading }] : [];
     });
-    const limit = query.limit ?? PAGE_ROWS;
-    const rows = matches.sort(query.compare).slice(0, limit).map(({ row }) => row);
-    const cursor = matches[limit] && query.cursor(matches[limit - 1]);
-    const found = count ? { count: rows.length } : { rows };
-    return { ...found, cursor, complete: true, index: null, examined: all.length };
+    const page = { complete: true, index: null, examined: all.length };
+    if (count) {
+      const { result } = matches.reduce((totals, { reading }) => totals.add(operandsOfRow(query, reading)), new Totals(query));
+      if (result.error) throw result.error;
+      return { ...page, ...result };
+    }
+
+    const [limit, shape] = [query.limit ?? PAGE_ROWS, form.select ? projectionOf : rowOf];
+    const rows = matches.sort(query.compare).slice(0, limit).map(({ collection, key, reading }) => ({ collection, ...shape(key, reading, query.select) }));
+    return { ...page, rows, cursor: matches[limit] && query.cursor(matches[limit - 1]) };
   }
 
   stop() {

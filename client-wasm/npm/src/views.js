@@ -1,6 +1,6 @@
 // Readings of keys, and their conversion to plain values.
 
-import { number, parse, stringify } from './json.js';
+import { isObject, number, parse, stringify } from './json.js';
 import { bodyOffset, contentTypes, encoded, project } from './object.js';
 
 const CONFLICTS_MAX = 256;
@@ -52,11 +52,23 @@ export function rowOf(key, reading) {
   return rows.get(reading);
 }
 
+// Returns the row of a query that selects `paths`, as `protocol/src/query/select.rs` does.
+export const projectionOf = (key, reading, paths) => ({ key, fields: selected(rowOf(key, reading).value, paths) ?? {}, pending: reading.pending });
+
+function selected(value, paths) {
+  if (paths.length === 0) return;
+  if (paths.some((path) => path.length === 0)) return value;
+  if (Array.isArray(value)) return value.filter(isObject).map((one) => selected(one, paths));
+  const field = ([name, one]) => [name, selected(one, paths.filter((path) => path[0] === name).map((path) => path.slice(1)))];
+  if (isObject(value)) return Object.fromEntries(Object.entries(value).map(field).filter(([, one]) => one !== undefined));
+}
+
 // Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several values to `conflicts`.
-function plain(view, path, conflicts) {
-  const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.,\\]/g, '\\$&')], conflicts)];
+// With `exactValues` as `exact`, long numbers stay marked.
+export function plain(view, path, conflicts, exact) {
+  const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.,\\]/g, '\\$&')], conflicts, exact)];
   const values = view.flatMap(({ type, value }) => {
-    if (type === 'register') return value.map((one) => encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }));
+    if (type === 'register') return (exact?.get(value) ?? value).map((one) => encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }));
     if (type === 'set') return [[...value].map((one) => encoded(one))];
     return type === 'map' ? Object.fromEntries(Object.entries(value).map(field)) : value;
   });

@@ -272,6 +272,16 @@ test('documents are filtered and sorted by their columns, and the page names the
   await lists(page, ['orders / o5', 'orders / o4']);
 });
 
+test('a filter in the address can have alternatives', async (t) => {
+  await batch([1, 2, 3].map((n) => ({ at: `docs/either/k${n}`, document: { n } })));
+  const page = await tab(t, `data/docs/either?where=${encodeURIComponent('{"or":[{"n":1},{"n":{"gt":2}}]}')}`);
+  await lists(page, ['k1', 'k3']);
+  await filter(page, 'n', '>', '1');
+  await lists(page, ['k3']);
+  await press(page, 'Remove n = 1 or n > 2');
+  await lists(page, ['k2', 'k3']);
+});
+
 test('the table keeps large numbers exact, and shows siblings and values that are no objects', async (t) => {
   await cluster.run(['put', 'app/odd/a', '{"i.d":9007199254740992,"text":"12"}']);
   await cluster.run(['put', 'app/odd/b', '{"i.d":9007199254740993,"text":"<b>"}']);
@@ -290,7 +300,7 @@ test('the table keeps large numbers exact, and shows siblings and values that ar
 });
 
 test('a query that needs an index shows its command, the build shows its progress, and a long search pauses', async (t) => {
-  const index = { name: 'due', path: 'due', collection: 'big', across: false, ready: false, progress: 0.4 };
+  const index = { name: 'due', paths: ['done', 'due'], collection: 'big', across: false, ready: false, progress: 0.4 };
   const command = 'shoal index create docs/big due';
   const empty = { rows: [], cursor: 'more', complete: true, index: 'due', examined: 60000 };
   const responses = {
@@ -300,6 +310,7 @@ test('a query that needs an index shows its command, the build shows its progres
   const page = await tab(t, 'data/docs/big?order=due', { responses });
   await sees(page, command);
   await sees(page, 'building, 40 %');
+  await sees(page, 'done,due');
   await pictures(page, 'needs-index');
   index.ready = true;
   await until(page, () => [...document.querySelectorAll('#indexes td:last-child')].map((cell) => cell.textContent), ['ready']);

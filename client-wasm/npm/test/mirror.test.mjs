@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { Leader } from '../src/leader.js';
-import { Live, countOf } from '../src/live.js';
+import { Live, totalsOf } from '../src/live.js';
 import { Mirror } from '../src/mirror.js';
 import { Query } from '../src/query.js';
 import { rowOf } from '../src/views.js';

@@ -43,6 +43,13 @@ export async function example(): Promise<number> {
   console.log(page.rows[0]?.collection, useShoal(cards.live(id))?.title, await list.count({ cursor: page.cursor }));
   // @ts-expect-error the operator is `le`
   list.live({ where: { due: { lte: 3 } } });
+  const either = { or: [{ title: 'a' }, { 'place.column': { lt: 3 } }] };
+  (await cards.find({ where: either, select: 'place.tags' })).rows[0]?.fields.place?.tags?.map((tag) => tag.length);
+  // @ts-expect-error selected fields are no document
+  cards.insert(useShoal(cards.live({ select: ['title'] }))[0]!);
+  console.log(useShoal(cards.live({ sum: 'votes' })).sum.votes, (await list.aggregate({ where: either, min: ['a'], max: 'b' })).min.a);
+  // @ts-expect-error aggregates have no rows
+  await cards.find({ sum: 'votes' });
   await versioned<Note>(shoal, 'core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
 
   const visits = list.counter('visits');

@@ -1,4 +1,5 @@
 // The conditions of a query. Each is `{path, operator, operand}`; the operand is JSON as text, so that large numbers stay exact.
+// An `or` has no path, and its operand is the array of its branches.
 
 import { form, input, make } from './dom.js';
 import { parse } from './json.js';
@@ -11,12 +12,16 @@ const RANGES = ['lt', 'le', 'gt', 'ge', 'prefix'];
 export function conditionsOf(where) {
   const paths = isJson(where) && parse(where).members;
   if (!paths) throw new Error('the filter in the address is not a JSON object');
-  return [...paths].flatMap(([path, tests]) => [...(tests.members ?? [['eq', tests]])].map(([operator, { source }]) => ({ path, operator, operand: source })));
+  return [...paths].flatMap(([path, tests]) => {
+    if (path === 'or' && tests.items) return { operator: 'or', operand: tests.source };
+    return [...(tests.members ?? [['eq', tests]])].map(([operator, { source }]) => ({ path, operator, operand: source }));
+  });
 }
 
 export function whereOf(conditions) {
   const tests = (all) => all.map(({ operator, operand }) => `${JSON.stringify(operator)}:${operand}`);
-  return `{${[...Map.groupBy(conditions, ({ path }) => path)].map(([path, all]) => `${JSON.stringify(path)}:{${tests(all)}}`)}}`;
+  const member = ([path, all]) => (path === undefined ? tests(all) : `${JSON.stringify(path)}:{${tests(all)}}`);
+  return `{${[...Map.groupBy(conditions, ({ path }) => path)].map(member)}}`;
 }
 
 // Returns the path by which a node sorts if the query names none.
@@ -25,7 +30,10 @@ export function defaultOrder(conditions) {
   return others.length === 0 ? path : undefined;
 }
 
-export const described = ({ path, operator, operand }) => `${path} ${(operator === 'exists' && PRESENCE[operand]) || `${OPERATORS[operator] ?? operator} ${operand}`}`;
+export function described({ path, operator, operand }) {
+  if (path === undefined) return parse(operand).items.map(({ source }) => conditionsOf(source).map(described).join(' and ')).join(' or ');
+  return `${path} ${(operator === 'exists' && PRESENCE[operand]) || `${OPERATORS[operator] ?? operator} ${operand}`}`;
+}
 
 // Returns a form that passes a new condition to `add`. It suggests the paths of the list `paths`.
 export function filterForm(add) {

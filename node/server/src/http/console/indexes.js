@@ -17,7 +17,7 @@ export async function showIndexes(page, parts) {
     if (document.hidden) continue;
     try {
       indexes = (await fetchJson(`/v1/keyspaces/${parts[0]}/indexes`)).filter(covers);
-      update(list, indexes.length > 0 ? table(['Name', 'Field', 'Serves queries of', 'State'], indexes.map(cells)) : advice(parts));
+      update(list, indexes.length > 0 ? table(['Name', 'Fields', 'Serves queries of', 'State'], indexes.map(cells)) : advice(parts));
     } catch (error) {
       update(list, problem(error));
       // The node logs each refusal.
@@ -34,9 +34,9 @@ function advice(parts) {
   return remark('There is no index here, so a query reads the keys in order. Create one with ', make('code', {}, `shoal index create ${scope} FIELD`), '.');
 }
 
-function cells({ name, path, collection, across, ready, progress }) {
+function cells({ name, paths, collection, across, ready, progress }) {
   const percent = Math.round(100 * progress);
   const building = [make('span', { class: 'bar' }, make('i', { style: `width: ${percent}%` })), `building, ${percent}\u00a0%`];
   const scope = collection ? readable(encoded(collection)) : across ? 'the whole keyspace' : 'each collection';
-  return [name, make('code', {}, path), scope, ready ? badge('ready', 'good') : building];
+  return [name, make('code', {}, paths.join()), scope, ready ? badge('ready', 'good') : building];
 }
