@@ -34,7 +34,7 @@ class Orders:
         except ShoalError as error:
             if error.code != "keyspace_exists":
                 raise
-        self.shoal.create_index(KEYSPACE, "status", wait=True)
+        self.shoal.create_index(KEYSPACE, ["status", "placed_at"], wait=True)
         self.shoal.create_index(KEYSPACE, "placed_at", across=True, wait=True)
 
     def place(self, customer: str, items: list[dict[str, Any]], now: datetime) -> str:
@@ -57,8 +57,13 @@ class Orders:
         self.shoal.delete(Address(KEYSPACE, customer, order_id))
 
     def open_of(self, customer: str) -> Iterator[Document]:
-        """Yields the open orders of a customer, by the index of `status`."""
-        return self.shoal.find(Address(KEYSPACE, customer), where={"status": "open"})
+        """Yields the open orders of a customer, the oldest first, by the index of `status` and `placed_at`."""
+        return self.shoal.find(Address(KEYSPACE, customer), where={"status": "open"}, order="placed_at")
+
+    def owed_cents(self, customer: str) -> int:
+        """Returns what a customer has yet to pay. The nodes add up the orders, and send only the sums."""
+        sums = self.shoal.aggregate(Address(KEYSPACE, customer), sum=["cents", "paid_cents"]).sum
+        return int(sums["cents"] - sums["paid_cents"])
 
     def history(self, customer: str, since: datetime, limit: int, cursor: str | None = None) -> Page[Document]:
         """Returns a page of a customer's orders, the newest first. Put its cursor into the link to the next page."""
@@ -90,6 +95,7 @@ def main(shoal: Client) -> None:
 
     show("Orders since Tuesday:", orders.since(tuesday))
     show("Open orders of Ada:", orders.open_of("ada"))
+    print("Ada owes", orders.owed_cents("ada"))
     page = orders.history("ada", monday, limit=2)
     show("History of Ada:", page.rows)
     while page.cursor:

@@ -1,22 +1,25 @@
 """Random queries on real data, and the rows that SQLite finds for them. `scripts/setup datasets` installs the data.
 
 The SQL expresses the rules of docs/documents.md, and shares no code with Shoal: SQLite parses the JSON, compares and sorts.
-As a program, `random_queries.py COUNT` prints `[{"name", "rows", "queries": [{"query", "keys", "count"}]}]` for other clients.
+Python only adds decimals, which SQLite would round, and cuts out selected fields.
+As a program, `random_queries.py COUNT` prints `[{"name", "rows", "queries": [{"query", "found", "aggregates", "totals"}]}]` for other clients.
 """
 
 import itertools
 import json
 import pathlib
 import random
+import re
 import sqlite3
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
+from fractions import Fraction
 from typing import Any
 
 Json = dict[str, Any]
 
 DATA = pathlib.Path(__file__).resolve().parents[2] / "target/vega-datasets/data"
-ROWS_COUNT = 60
 RANGES = {"lt": "<", "le": "<=", "gt": ">", "ge": ">="}
 #: The place of a JSON type in the order of terms. Objects and arrays have none.
 KIND = "CASE type WHEN 'null' THEN 1 WHEN 'false' THEN 2 WHEN 'true' THEN 2 WHEN 'integer' THEN 3 WHEN 'real' THEN 3 WHEN 'text' THEN 4 END"
@@ -49,18 +52,57 @@ class Oracle:
         """Returns the collection and key of all rows in order, whatever the limit."""
         return self.database.execute(sql_of(query)).fetchall()
 
+    def aggregate(self, query: Json, aggregates: dict[str, list[str]]) -> Json:
+        """Returns the `count` of all rows, and their `sum`, `min` and `max` by path."""
+        totals: Json = {"count": len(self.find(query)), "sum": {}, "min": {}, "max": {}}
+        ids = sql_of(query, "rowid")
+        for function, paths in aggregates.items():
+            for path in paths:
+                sql = f"SELECT kind, term FROM fields WHERE path = {quoted(path)} AND kind > 1 AND id IN ({ids}) ORDER BY kind, term"
+                found = self.database.execute(sql).fetchall()
+                values = [bool(term) if kind == 2 else term for kind, term in found] or [None]
+                total = float(sum(Fraction(repr(term)) for kind, term in found if kind == 3))
+                totals[function][path] = {"sum": total, "min": values[0], "max": values[-1]}[function]
+        return totals
 
-def sql_of(query: Json) -> str:
-    where = {path: tests if isinstance(tests, dict) else {"eq": tests} for path, tests in query.get("where", {}).items()}
-    bounds = {"from": "key >= {}", "to": "key < {}", "prefix": "instr(key, {}) = 1"}
-    conditions = ["true", *(bound.format(quoted(query[name])) for name, bound in bounds.items() if name in query)]
-    for path, tests in where.items():
+
+def selected(row: Json, query: Json) -> Any:
+    """Returns what a query shows of a row."""
+
+    def cut(value: Any, path: list[str]) -> Any:
+        if path in paths:
+            return value
+        if isinstance(value, list):
+            return [cut(one, path) for one in value if isinstance(one, dict)]
+        return {name: cut(one, [*path, name]) for name, one in value.items() if stays(one, [*path, name])}
+
+    def stays(value: Any, path: list[str]) -> bool:
+        return path in paths or isinstance(value, (dict, list)) and any(other[: len(path)] == path for other in paths)
+
+    paths = [re.split(r"(?<!\\)\.", path) for path in query.get("select", [])]
+    return cut(row, []) if paths else row
+
+
+def tests_of(where: Json) -> Json:
+    return {path: tests if isinstance(tests, dict) else {"eq": tests} for path, tests in where.items() if path != "or"}
+
+
+def conjunction(where: Json) -> str:
+    conditions = [f"({' OR '.join(map(conjunction, where['or']))})" if "or" in where else "true"]
+    for path, tests in tests_of(where).items():
         if "exists" in tests:
             conditions.append(f"EXISTS (SELECT 1 {reached(path)}) = {tests['exists']}")
         if "ne" in tests:
             conditions.append(f"NOT EXISTS (SELECT 1 {terms(path, {'eq': tests['ne']})})")
         if tests.keys() - {"exists", "ne"}:
             conditions.append(f"EXISTS (SELECT 1 {terms(path, tests)})")
+    return " AND ".join(conditions)
+
+
+def sql_of(query: Json, result: str = "collection, key") -> str:
+    where = tests_of(query["where"])
+    bounds = {"from": "key >= {}", "to": "key < {}", "prefix": "instr(key, {}) = 1"}
+    conditions = [conjunction(query["where"]), *(bound.format(quoted(query[name])) for name, bound in bounds.items() if name in query)]
 
     direction, columns = "DESC" if query.get("reverse") else "ASC", ["collection", "key"]
     ranged = [path for path, tests in where.items() if tests.keys() & {*RANGES, "prefix"}]
@@ -69,7 +111,7 @@ def sql_of(query: Json) -> str:
         conditions.append(f"EXISTS (SELECT 1 {first})")
         columns[:0] = [f"(SELECT kind {first})", f"(SELECT iif(kind = 4, substr(CAST(term AS BLOB), 1, 1024), term) {first})"]
     ordering = ", ".join(f"{column} {direction}" for column in columns)
-    return f"SELECT collection, key FROM documents WHERE {' AND '.join(conditions)} ORDER BY {ordering}"
+    return f"SELECT {result} FROM documents WHERE {' AND '.join(conditions)} ORDER BY {ordering}"
 
 
 def reached(path: str) -> str:
@@ -97,11 +139,23 @@ def quoted(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
-class Dataset:
-    """A sample of rows, whose keys are made from the field `title`. Queries prefer the paths in `indexed`."""
+@dataclass(frozen=True)
+class Source:
+    """Rows whose keys are made from the field `title`. Queries prefer the paths in `indexed`, and those of the `compound` index."""
 
-    def __init__(self, name: str, rows: list[Json], title: str, indexed: list[str], seed: int) -> None:
-        self.name, self.indexed, self.random = name, indexed, random.Random(f"{name} {seed}")
+    name: str
+    rows: list[Json]
+    title: str
+    indexed: list[str]
+    compound: list[str]
+
+
+class Dataset:
+    """A sample of a source."""
+
+    def __init__(self, source: Source, seed: int, rows_count: int = 60) -> None:
+        self.name, self.indexed, self.compound = source.name, source.indexed, source.compound
+        self.random, rows, title = random.Random(f"{source.name} {seed}"), list(source.rows), source.title
 
         # The sample has three rows of each rare form, such as a title that is a number.
         self.random.shuffle(rows)
@@ -110,7 +164,7 @@ class Dataset:
             for form in dict.fromkeys((path, type(value), not isinstance(value, str) or value.isascii()) for path, value in walk(row)):
                 forms.setdefault(form, []).append(at)
         chosen = dict.fromkeys([*(at for all_of_form in forms.values() for at in all_of_form[:3]), *range(len(rows))])
-        self.rows = {f"{rows[at].get(title, '')} {at}": rows[at] for at in itertools.islice(chosen, ROWS_COUNT)}
+        self.rows = {f"{rows[at].get(title, '')} {at}": rows[at] for at in itertools.islice(chosen, rows_count)}
 
         self.fields = {key: list(walk(row)) for key, row in self.rows.items()}
         self.operands: dict[str, list[Any]] = {"no.such\\.field": [None]}
@@ -124,11 +178,38 @@ class Dataset:
         query: Json = {"where": {path: self.tests(key, path) for path in paths}}
         if chance() < 0.5:
             query["order"] = self.random.choice([*paths, self.path(key)])
+        if chance() < 0.2:
+            *equal, last = self.compound
+            where = {path: self.term(key, path) if chance() < 0.85 else self.tests(key, path) for path in equal}
+            query = {"where": where | ({last: self.tests(key, last)} if chance() < 0.5 else {})} | ({"order": last} if chance() < 0.7 else {})
+        if chance() < 0.25:
+            others = self.random.choices(list(self.rows), k=self.random.randint(0, 4))
+            query["where"] = (query["where"] if chance() < 0.6 else {}) | {"or": [self.branch(one) for one in sorted([key, *others])]}
+        elif chance() < 0.15:
+            path = self.path(key)
+            choices = self.random.choices(self.operands[path], k=self.random.choice([4, 10, 30, 99]))
+            query["where"][path] = {"in": [self.term(key, path), *dict.fromkeys(choices)]}
+        if chance() < 0.25:
+            query["select"] = [self.path(key), *self.random.choices(list(self.operands), k=self.random.randint(0, 4))]
+
         keys = [key, *self.random.choices(list(self.rows), k=2)]
         query |= {name: bound for name, bound in [("from", min(keys)), ("to", max(keys)), ("prefix", key[:1])] if chance() < 0.1}
         if chance() < 0.5:
             query["limit"] = self.random.randint(1, 20)
         return {**query, "reverse": chance() < 0.4}
+
+    def aggregates(self) -> dict[str, list[str]]:
+        """Returns the paths for some of `sum`, `min` and `max`, or for none."""
+        key, functions = self.random.choice(list(self.rows)), self.random.sample(["sum", "min", "max"], self.random.randint(0, 3))
+        return {function: [self.path(key) for _ in range(self.random.randint(1, 2))] for function in functions}
+
+    def branch(self, key: str) -> Json:
+        paths = [self.path(key) for _ in range(self.random.choice([1, 1, 2]))]
+        # A union of index ranges needs a comparison in every branch.
+        return {path: self.term(key, path) if self.random.random() < 0.4 else self.tests(key, path) for path in paths}
+
+    def term(self, key: str, path: str) -> Any:
+        return self.random.choice([value for at, value in self.fields[key] if at == path and not isinstance(value, (dict, list))] or [None])
 
     def path(self, key: str) -> str:
         own = [path for path, _ in self.fields[key]]
@@ -137,7 +218,7 @@ class Dataset:
 
     def tests(self, key: str, path: str) -> Any:
         choice, chance = self.random.choice, self.random.random
-        own = choice([value for at, value in self.fields[key] if at == path and not isinstance(value, (dict, list))] or [None])
+        own = self.term(key, path)
         others = self.random.choices(self.operands[path], k=3)
         if chance() < 0.1:
             near = [float(own), own + 0.5, -own] if isinstance(own, (int, float)) else [f"{own}é", str(own)[:128]]
@@ -163,29 +244,41 @@ def walk(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
             yield from walk(inner, path)
 
 
-def datasets(seed: int) -> list[Dataset]:
-    def read(name: str) -> Any:
-        return json.loads((DATA / f"{name}.json").read_bytes())
+def read(name: str) -> Any:
+    return json.loads((DATA / f"{name}.json").read_bytes())
 
+
+def flights(rows_count: int) -> Dataset:
+    """Returns up to 5,000 small rows, of which many have equal terms."""
+    return Dataset(Source("flights", read("flights-5k"), "date", ["delay", "distance", "destination"], ["origin", "delay"]), 0, rows_count)
+
+
+def datasets(seed: int) -> list[Dataset]:
     days = itertools.groupby(read("football")[:100], lambda match: match["date"])
     mixed = [{"id": date, "matches": list(matches)} for date, matches in days]
     mixed += read("monarchs") + read("weekly-weather") + read("londonBoroughs")["objects"]["boroughs"]["geometries"][:10]
-    return [
+    quakes, felt = read("earthquakes")["features"], "properties.felt"
+    sources = [
         # Nulls, integers among fractions, and titles that are numbers or not ASCII.
-        Dataset("movies", read("movies"), "Title", ["Title", "IMDB Rating", "Major Genre"], seed),
+        Source("movies", read("movies"), "Title", ["Title", "IMDB Rating", "Major Genre"], ["Major Genre", "MPAA Rating", "IMDB Rating"]),
         # Nested objects, and arrays of numbers with either sign.
-        Dataset("quakes", read("earthquakes")["features"], "id", ["geometry.coordinates", "properties.mag", "properties.felt"], seed),
+        Source("quakes", quakes, "id", ["geometry.coordinates", "properties.mag", felt], ["type", "properties.net", "properties.tz", felt]),
         # Arrays of texts, empty arrays, and long texts.
-        Dataset("gallery", read("gallery-examples"), "example_name", ["datasets", "description", "spec_url"], seed),
+        Source("gallery", read("gallery-examples"), "example_name", ["datasets", "description", "spec_url"], ["datasets", "description"]),
         # Missing fields, booleans, and arrays of objects and of arrays.
-        Dataset("mixed", mixed, "id", ["id", "matches.home_team", "matches.home_score"], seed),
+        Source("mixed", mixed, "id", ["id", "matches.home_team", "matches.home_score"], ["matches.home_team", "matches.home_score"]),
     ]
+    return [Dataset(source, seed) for source in sources]
 
 
 def sample(dataset: Dataset, count: int) -> Json:
     oracle = Oracle({"": dataset.rows})
-    found = [(query := dataset.query(), [key for _, key in oracle.find(query)]) for _ in range(count)]
-    queries = [{"query": query, "keys": keys[: query.get("limit")], "count": len(keys)} for query, keys in found]
+    queries = []
+    for _ in range(count):
+        query, aggregates = dataset.query(), dataset.aggregates()
+        keys = [key for _, key in oracle.find(query)][: query.get("limit")]
+        found = [[key, selected(dataset.rows[key], query)] for key in keys] if "select" in query else keys
+        queries.append({"query": query, "found": found, "aggregates": aggregates, "totals": oracle.aggregate(query, aggregates)})
     return {"name": dataset.name, "rows": dataset.rows, "queries": queries}
 
 

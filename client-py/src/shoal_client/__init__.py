@@ -1,14 +1,16 @@
 """The Python client of Shoal. `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
 
+from ._aggregates import Aggregates
 from ._client import AsyncClient, Client
 from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
-from ._documents import Document, Index
+from ._documents import Document, Index, Projection
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._lease import Lease
 from ._pages import Page
 
 __all__ = [
     "Address",
+    "Aggregates",
     "AsyncClient",
     "Change",
     "Client",
@@ -22,6 +24,7 @@ __all__ = [
     "Operation",
     "Page",
     "PendingWrite",
+    "Projection",
     "ShoalError",
     "UnknownOutcome",
     "Written",

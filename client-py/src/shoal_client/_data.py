@@ -105,6 +105,7 @@ class Operation:
         It raises `counter_changed` if it cannot tell which additions `read` has seen; read again, or subtract. In an expiring
         keyspace, a delete also hides the values that were written before it.
         """
+        check_after(read)
         # To a node, a removal with the context `none` means all content.
         if read.context == "none" and "put" not in self.document:
             raise ShoalError("context_required", "the read has found nothing, so there is nothing to remove")
@@ -294,6 +295,12 @@ class CollectionSize:
     def of(document: Json) -> CollectionSize:
         """Reads a collection of a page."""
         return CollectionSize(decode_name(document["collection"]), document["keys"], document["bytes"], weak=False)
+
+
+def check_after(read: object) -> None:
+    """Raises `context_required` if a write is to follow a read of selected fields."""
+    if read is not None and not hasattr(read, "context"):
+        raise ShoalError("context_required", f"a {type(read).__name__} has no context; read the whole key, or patch without `after`")
 
 
 def each(documents: object, read: Callable[[Json], T]) -> list[T]:

@@ -42,11 +42,27 @@ class Document:
 
 
 @dataclass(frozen=True)
+class Projection:
+    """The selected fields of a row. It cannot be the `after` of a write, which would replace fields that were not read."""
+
+    #: The same as in a `Document`.
+    collection: str | bytes | None
+    key: str | bytes
+    #: Plain JSON, nested as in the row: `{"customer": {"city": "Oslo"}}`. Fields that the row lacks are left out.
+    fields: Any
+
+    @staticmethod
+    def of(row: Json) -> Projection:
+        """Reads a row."""
+        return Projection(decode_name(row.get("collection")), decode_name(row["key"]), row["fields"])
+
+
+@dataclass(frozen=True)
 class Index:
     """A secondary index."""
 
     name: str
-    path: str
+    paths: tuple[str, ...]
     #: The index covers this collection and those below it; `None`: the whole keyspace.
     collection: str | bytes | None
     #: Whether it serves queries of the whole keyspace.
@@ -58,7 +74,8 @@ class Index:
     @staticmethod
     def of(index: Json) -> Index:
         """Reads an index."""
-        return Index(index["name"], index["path"], decode_name(index.get("collection")), index["across"], index["ready"], index["progress"])
+        collection = decode_name(index.get("collection"))
+        return Index(index["name"], tuple(index["paths"]), collection, index["across"], index["ready"], index["progress"])
 
 
 def encode_patch(changes: Json) -> Json | list[Json]:

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar
 
 from ._binding import method
 from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, error_of, hold, is_retryable
-from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, each, encode_json
+from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, check_after, each, encode_json
 from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
 from ._pages import Pages, key_range, scanning
@@ -114,6 +114,7 @@ class Methods(Queries):
         In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer as `after` has seen it. With a
         lock's `fence`, it raises `fenced` if the key was written with a greater one.
         """
+        check_after(after)
         deadline = yield from self._wait_for_key(address)
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
@@ -307,6 +308,7 @@ class Methods(Queries):
         self, address: Address | str, operation: Operation, after: Entry | Document | None, parameters: Json, fence: int | None
     ) -> Call[Written]:
         """Applies an operation after a read: with its context, or in a consistent keyspace with its version."""
+        check_after(after)
         deadline = yield from self._wait_for_key(address)
         if after and (yield from self._conflict_at(address, deadline)) is not None:
             operation, after = operation.after(after), None

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 import zlib
-from operator import index
+from collections.abc import Sequence
 from urllib.parse import unquote
 
+from ._aggregates import Aggregates, with_page
 from ._binding import generator, method
 from ._calls import Call, Cluster, Request, Sleep
 from ._data import Address, Entry, Json, each, encode_json
-from ._documents import Document, Index
+from ._documents import Document, Index, Projection
 from ._errors import ShoalError
 from ._pages import Page, Pages, key_range, querying, scanning
 
@@ -78,6 +79,9 @@ class Queries:
         The operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a path; rows without it are left
         out. Its default is the only path with a range condition, or else the key. The other arguments are those of `scan`.
 
+        One branch of `or` must hold as well: `{"done": False, "or": [{"urgent": True}, {"due": {"lt": 5}}]}`. All branches together
+        have up to 32 conditions and 100 values.
+
         Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many rows to sort.
         """
         request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
@@ -101,6 +105,44 @@ class Queries:
         request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Document.of, limit, cursor).fill()
 
+    @generator
+    def select(
+        self,
+        address: Address | str,
+        fields: str | Sequence[str],
+        *,
+        where: Json | None = None,
+        order: str | None = None,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        cursor: str | None = None,
+    ) -> Pages[Projection]:
+        """Yields only some fields of the rows of `find`. `fields` is a path or up to 32, such as `["title", "customer.city"]`."""
+        request = querying(address, select=fields or [], where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        return Pages(self._cluster, request, Projection.of, limit, cursor)
+
+    @method
+    def select_page(
+        self,
+        address: Address | str,
+        fields: str | Sequence[str],
+        *,
+        where: Json | None = None,
+        order: str | None = None,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+        reverse: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Call[Page[Projection]]:
+        """Returns the rows of `select` with a cursor, as `find_page` does."""
+        request = querying(address, select=fields or [], where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        return Pages(self._cluster, request, Projection.of, limit, cursor).fill()
+
     @method
     def count(
         self,
@@ -112,29 +154,45 @@ class Queries:
         to: str | None = None,
     ) -> Call[int]:
         """Returns the number of rows that `find` would yield. The nodes read them, so its time grows with their number."""
-        request = querying(address, where=where, count=True, **key_range(prefix, from_, to))
-        paging: Json = {}
-        total = 0
-        while paging.get("cursor", True):
-            count, paging["cursor"] = yield from self._cluster.request(
-                request(paging), self._cluster.deadline(), lambda page: (index(page["count"]), page.get("cursor"))
-            )
-            total += count
-        return total
+        return (yield from self._aggregate(address, where=where, **key_range(prefix, from_, to))).count
+
+    @method
+    def aggregate(
+        self,
+        address: Address | str,
+        *,
+        sum: str | Sequence[str] | None = None,
+        min: str | Sequence[str] | None = None,
+        max: str | Sequence[str] | None = None,
+        where: Json | None = None,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+    ) -> Call[Aggregates]:
+        """Returns the `count` with up to 8 sums, minima and maxima: `aggregate("docs/orders", sum="cents").sum["cents"]`.
+
+        Each element of an array counts, and of concurrent values only the one that is shown. Raises `limit` if a sum has over 400 digits
+        on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
+        """
+        return self._aggregate(address, sum=sum, min=min, max=max, where=where, **key_range(prefix, from_, to))
 
     @method
     def create_index(
-        self, address: Address | str, path: str, *, name: str | None = None, across: bool = False, wait: bool = False
+        self, address: Address | str, paths: str | Sequence[str], *, name: str | None = None, across: bool = False, wait: bool = False
     ) -> Call[Index]:
-        """Creates an index of the field at `path`, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
+        """Creates an index of one to four fields, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
 
+        `["state", "placed"]` is for queries that name one `state`, and sort or filter by `placed`.
         The index serves queries of each collection at or below `address`, or with `across` those of the whole keyspace. The default
-        `name` is made from the collection and the path. With `wait` the call returns when the index is built, however long that takes.
+        `name` is made from the collection and the paths. With `wait` the call returns when the index is built, however long that takes.
         """
+        paths = [paths] if isinstance(paths, str) else paths
+        if not isinstance(paths, Sequence) or not paths or not all(isinstance(path, str) for path in paths):
+            raise ShoalError("config", f"invalid paths {paths!r}: name a field, or list some")
         keyspace, _, collection = map(unquote, Address.path_of(address).partition("/"))
         if name is None:
-            name = _default_name(collection, path, across)
-        definition = encode_json({"path": path, "across": across, **({"collection": collection} if collection else {})})
+            name = _default_name(collection, paths, across)
+        definition = encode_json({"paths": paths, "across": across, **({"collection": collection} if collection else {})})
         request = Request("PUT", _indexes(keyspace, name), body=definition, repeat="counts_once")
         created = yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
 
@@ -157,13 +215,23 @@ class Queries:
         request = Request("DELETE", _indexes(keyspace, name), repeat="counts_again")
         yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
 
+    def _aggregate(self, address: Address | str, **options: object) -> Call[Aggregates]:
+        request = querying(address, count=True, **{name: value for name, value in options.items() if value is not None})
+        paging: Json = {}
+        total = Aggregates(0, {}, {}, {})
+        while paging.get("cursor", True):
+            total, paging["cursor"] = yield from self._cluster.request(
+                request(paging), self._cluster.deadline(), lambda page: (with_page(total, page), page.get("cursor"))
+            )
+        return total
+
     def _list_indexes(self, keyspace: str) -> Call[list[Index]]:
         return self._cluster.request(Request("GET", _indexes(keyspace)), self._cluster.deadline(), lambda listed: each(listed, Index.of))
 
 
-def _default_name(collection: str, path: str, across: bool) -> str:
+def _default_name(collection: str, paths: Sequence[str], across: bool) -> str:
     """Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what does not fit into a name."""
-    name = "-".join(filter(None, [collection, path, "across" if across else ""]))
+    name = "-".join(filter(None, [collection, *paths, "across" if across else ""]))
     valid = re.sub(r"[^A-Za-z0-9_.-]", "", name)[:55]
     return name if valid == name else f"{valid}_{zlib.crc32((collection + name).encode(errors='replace')):08x}"
 
