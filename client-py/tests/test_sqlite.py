@@ -23,8 +23,8 @@ SEEDS_COUNT, QUERIES_COUNT, ROUNDS_COUNT = (2, 1200, 12) if IS_RELEASE else (1, 
 LARGE_ROWS_COUNT, LARGE_QUERIES_COUNT = (4000, 400) if IS_RELEASE else (200, 20)
 #: The scopes take turns. A query of a whole keyspace reads all partitions, so those are fewer.
 SCOPES = ["documents", "values"] * 9 + ["across", "key"]
-#: Hinted handoff and anti-entropy must not deliver the missed writes before the queries do.
-SLOW_REPAIR = "hinted_handoff_bytes_per_s = 1\nrepair_bytes_per_s = 1\nrepair_objects_per_s = 1\n"
+#: Hinted handoff must not deliver the missed writes before the queries do.
+SLOW_HANDOFF = "hinted_handoff_bytes_per_s = 1"
 BATCH_ROWS = 200
 COMPOUND = "compound"
 
@@ -121,7 +121,7 @@ class Table:
 
 class Comparison(unittest.TestCase):
     def test_random_queries_find_the_rows_of_sqlite(self) -> None:
-        self.servers, self.token, self.urls = start(SLOW_REPAIR)
+        self.servers, self.token, self.urls = start(SLOW_HANDOFF)
         self.tally = Counter[str]()
         with Client(self.urls, token=self.token, timeout=TIMEOUT) as self.shoal:
             tables = [Table(self.shoal, one, f"{one.name}{seed}", QUERIES_COUNT) for seed in range(SEEDS_COUNT) for one in datasets(seed)]
@@ -153,6 +153,8 @@ class Comparison(unittest.TestCase):
         for wait in (False, True):
             for table in tables:
                 table.create_indexes(wait)
+        # The builds needed anti-entropy. From now on, it must leave missed writes to the queries.
+        self.assertIsNotNone(self.servers.run("--timeout", TIMEOUT, "repair", "rate", 1, "--objects", 1))
 
     def restore_without(self, node: int, tables: list[Table]) -> None:
         self.servers.end(node, signal.SIGTERM)

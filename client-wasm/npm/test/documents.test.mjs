@@ -4,6 +4,8 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { add, addToSet, removeFromSet } from 'shoal-client';
 import { sandbox } from 'shoal-client/testing';
+import { parseWithDigits } from '../src/digits.js';
+import { aggregate } from '../src/http.js';
 
 const { replicas: [ada, ben], close } = await sandbox();
 after(close);
@@ -79,6 +81,44 @@ test('concurrent additions stay when a document is read, changed and put back', 
   const read = { ...(await here.get(id)), title: 'b' };
   await concurrently(here, () => here.insert(read), () => there.update(id, { votes: add(2), tags: addToSet('ui') }));
   assert.deepEqual(await here.get(id), { id, title: 'b', votes: 13, tags: ['bug', 'ui'] });
+});
+
+test('selected fields and aggregates follow offline writes, and count the value that is shown', async () => {
+  const [here, there] = await both('totals', 'app');
+  const where = { or: [{ urgent: true }, { votes: { ge: 10 } }] };
+  const [query, chosen] = [{ where, sum: 'votes', max: 'title', limit: 1 }, { where, select: ['id', 'votes'] }];
+  const [totals, rows] = [here.live(query), here.live(chosen)];
+  await there.insert({ id: 'a', title: 'A', votes: 1, urgent: true }).acked;
+  await there.insert({ id: 'b', title: 'B', votes: 9 }).acked;
+  await here.until(() => here.live().value.length === 2);
+  assert.equal(totals.value.sum.votes, 1);
+  assert.equal(totals.value, here.live(query).value);
+
+  await concurrently(here, async () => {
+    const changed = totals.until(() => totals.value.count === 2);
+    await Promise.all([here.update('b', { votes: add(1) }), here.update('a', { votes: 2 }), changed]);
+    assert.deepEqual(totals.value, { count: 2, sum: { votes: 12 }, min: {}, max: { title: 'B' }, complete: true });
+    assert.deepEqual(rows.value[1], { key: 'b', fields: { votes: 10 }, pending: true });
+  }, () => there.update('a', { votes: 3 }));
+  await here.until(() => here.conflicts('a'));
+  for (const fromNodes of [false, true]) {
+    assert.equal((await here.aggregate(query, { fromNodes })).sum.votes, 10 + (await here.get('a')).votes);
+    assert.deepEqual((await here.find(chosen, { fromNodes })).rows, rows.value);
+  }
+
+  for (const [wrong, place] of [[query, 'sum'], [{ where: { or: [{ id }] } }, 'where.or.0']]) await assert.rejects(here.find(wrong), { problem: { place } });
+  await here.update('a', { title: 'x'.repeat(4097) });
+  assert.deepEqual([totals.value.error.problem, totals.value.max, totals.value.count], [{ limit: 'min_max_bytes' }, {}, 2]);
+});
+
+test('the aggregates of several pages combine exactly', async () => {
+  const pages = [
+    '{"count":2,"sum":{"a":0.1,"b":9007199254740992.75},"min":{"a":"x"},"cursor":"1","complete":true}',
+    '{"count":0,"sum":{"a":0,"b":0},"min":{"a":null},"cursor":"2","complete":true}',
+    '{"count":1,"sum":{"a":0.2,"b":0.25},"min":{"a":0},"complete":true}',
+  ];
+  const { result } = await aggregate(({ cursor = 0 }) => parseWithDigits(pages[cursor]), { sum: ['a', 'b'], min: 'a' });
+  assert.deepEqual(result, { count: 3, sum: { a: 0.3, b: 2n ** 53n + 1n }, min: { a: 0 }, max: {} });
 });
 
 test('an offline vote does not revive a deleted issue', async () => {

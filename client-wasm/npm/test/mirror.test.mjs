@@ -92,7 +92,8 @@ test('live queries agree with sorting everything, while rows change during their
       if (step % 10 === 0) await new Promise(setImmediate);
     }
     const valid = numbers.map((n, at) => [keyOf(at), n]).filter(([, n]) => n >= 40);
-    assert.equal(await countOf('list', rows, new Query(), shape), valid.length);
+    const { count, sum } = (await totalsOf('list', rows, new Query({ where: { n: { ge: 40 } }, sum: 'n' }))).result;
+    assert.deepEqual([count, sum.n], [valid.length, valid.reduce((sum, [, n]) => sum + n, 0)]);
     for (const [at, { order, reverse, prefix = '', limit }] of queries.entries()) {
       const all = valid.filter(([key]) => key.startsWith(prefix)).sort((a, b) => (order ? a[1] - b[1] : 0));
       await lives[at].until(() => lives[at].value.complete);

@@ -8,11 +8,11 @@ import { after, test } from 'node:test';
 import { add, addToSet, open as openClient } from 'shoal-client';
 import { versioned } from 'shoal-client/consistent';
 import { Indexes } from 'shoal-client/backend';
-import { parse, stringify } from '../src/json.js';
+import { parse, parseExact, stringify } from '../src/json.js';
 import { NODES, connect as connectPage, open, site, tab, until } from './cluster.mjs';
 
 const ROOT = join(import.meta.dirname, '../../..');
-const CASES = parse(readFileSync(join(ROOT, 'protocol/tests/queries.json'), 'utf8'));
+const [CASES, EXACT] = [parse, parseExact].map((read) => read(readFileSync(join(ROOT, 'protocol/tests/queries.json'), 'utf8')));
 
 const { cluster, device, pull, plug } = await open();
 const nodes = cluster.url(0);
@@ -48,6 +48,24 @@ test('the shared cases give the same rows here and at a node, and each continues
   }
 });
 
+test('the shared cases give the same fields and aggregates here, live and at a node', async () => {
+  const stored = async (name, documents) => {
+    for (const [key, put] of documents.entries()) await post(`data/docs/${name}/${key}`, { put });
+    return shoal.collection(`docs/${name}`).loaded();
+  };
+  for (const [at, { select, fields }] of CASES.select.entries()) {
+    const [list, rows] = [await stored(`select${at}`, [EXACT.select[at].document]), [{ key: '0', fields, pending: false }]];
+    assert.deepEqual(list.live({ select }).value, rows);
+    for (const fromNodes of [false, true]) assert.deepEqual((await list.find({ select }, { fromNodes })).rows, rows);
+  }
+  for (const [at, { query, result, limit }] of CASES.aggregates.entries()) {
+    const [list, expected] = [await stored(`aggregates${at}`, EXACT.aggregates[at].documents), limit ?? { sum: {}, min: {}, max: {}, ...result }];
+    const { complete, error, ...live } = list.live(query).value;
+    assert.deepEqual([complete, error?.problem.limit ?? live], [true, expected]);
+    for (const fromNodes of [false, true]) assert.deepEqual(await list.aggregate(query, { fromNodes }).catch((error) => error.problem.limit), expected);
+  }
+});
+
 test('fractions that a double cannot keep sort and compare exactly', async () => {
   const long = `0.1${'0'.repeat(36)}`;
   for (const [key, n] of ['2e400', '1e400', `${long}2`, `[${long}1]`, '0.10', '1e-400', '0'].entries()) {
@@ -64,8 +82,9 @@ test('an invalid query gives the error of a node', async () => {
   for (const { query, place } of CASES.invalid) {
     const { code, detail } = await post('query/docs/plain', query);
     // Here `count` is a call, and not a member.
-    const message = detail.replace('to, prefix and count', 'to and prefix');
-    assert.throws(() => shoal.collection('docs/plain', { keep: false }).live(query), { code, message, problem: { place } });
+    const [list, { count, ...rest }] = [shoal.collection('docs/plain', { keep: false }), query];
+    const ask = async () => (count ? list.count(rest) : list.live(query));
+    await assert.rejects(ask, { code, message: detail.replace('select, count,', 'select,'), problem: { place } });
   }
 });
 
@@ -91,7 +110,7 @@ test('a backend creates an index, which serves collections that are not kept', a
   await assert.rejects(orders.update('absent', { cents: 1 }).acked, { code: 'not_found' });
 
   const indexes = new Indexes({ nodes, keyspace: 'docs' });
-  await indexes.create('price', { collection: 'orders', path: 'cents' }, { wait: true });
+  await indexes.create('price', { collection: 'orders', paths: ['cents'] }, { wait: true });
   const page = await orders.find({ order: 'cents' });
   assert.deepEqual([page.rows.map(({ id }) => id), page.index], [['o2', 'o100', 'o30'], 'price']);
   assert.deepEqual((await shoal.collection('docs').find({ where: { cents: 2 } })).rows, [{ collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false }]);
@@ -171,10 +190,13 @@ test('offline and after a reload, random queries on real data give the rows of S
   await until(page, () => shoal.status.pending, sets.flatMap(({ rows }) => half(rows, 1)).length);
 
   const results = await page.evaluate(async (sample) => {
-    const run = async (list, query) => ({ keys: (await list.find(query)).rows.map(({ key }) => key), count: await list.count(query) });
-    const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map(({ query }) => run(shoal.collection(`docs/${name}`, { keep: false }), query)));
+    const run = async (list, { query, aggregates }) => ({
+      found: (await list.find(query)).rows.map(({ key, fields }) => (fields ? [key, fields] : key)),
+      totals: await list.aggregate({ ...query, select: null, ...aggregates }),
+    });
+    const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map((one) => run(shoal.collection(`docs/${name}`, { keep: false }), one)));
     return JSON.stringify(await Promise.all(all));
   }, sample).then(JSON.parse);
   assert.equal(results.length, 1000);
-  sets.flatMap(({ queries }) => queries).forEach(({ query, keys, count }, at) => assert.deepEqual(results[at], { keys, count }, stringify(query)));
+  sets.flatMap(({ queries }) => queries).forEach(({ query, found, totals }, at) => assert.deepEqual(results[at], { found, totals }, stringify(query)));
 });
