@@ -154,7 +154,7 @@ class Comparison(unittest.TestCase):
             for table in tables:
                 table.create_indexes(wait)
         # The builds needed anti-entropy. From now on, it must leave missed writes to the queries.
-        self.assertIsNotNone(self.servers.run("--timeout", TIMEOUT, "repair", "rate", 1, "--objects", 1))
+        self.assertIsNotNone(self.servers.run("--timeout", TIMEOUT, "repair", "rate", "1KiB", "--objects", 1))
 
     def restore_without(self, node: int, tables: list[Table]) -> None:
         self.servers.end(node, signal.SIGTERM)
