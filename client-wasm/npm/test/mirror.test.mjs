@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { Leader } from '../src/leader.js';
-import { Live, countOf } from '../src/live.js';
+import { Live, totalsOf } from '../src/live.js';
 import { Mirror } from '../src/mirror.js';
 import { Query } from '../src/query.js';
 import { rowOf } from '../src/views.js';
@@ -92,7 +92,8 @@ test('live queries agree with sorting everything, while rows change during their
       if (step % 10 === 0) await new Promise(setImmediate);
     }
     const valid = numbers.map((n, at) => [keyOf(at), n]).filter(([, n]) => n >= 40);
-    assert.equal(await countOf('list', rows, new Query(), shape), valid.length);
+    const { count, sum } = (await totalsOf('list', rows, new Query({ where: { n: { ge: 40 } }, sum: 'n' }))).result;
+    assert.deepEqual([count, sum.n], [valid.length, valid.reduce((sum, [, n]) => sum + n, 0)]);
     for (const [at, { order, reverse, prefix = '', limit }] of queries.entries()) {
       const all = valid.filter(([key]) => key.startsWith(prefix)).sort((a, b) => (order ? a[1] - b[1] : 0));
       await lives[at].until(() => lives[at].value.complete);

@@ -38,5 +38,5 @@ function cells({ name, paths, collection, across, ready, progress }) {
   const percent = Math.round(100 * progress);
   const building = [make('span', { class: 'bar' }, make('i', { style: `width: ${percent}%` })), `building, ${percent}\u00a0%`];
   const scope = collection ? readable(encoded(collection)) : across ? 'the whole keyspace' : 'each collection';
-  return [name, make('code', {}, paths.join(',')), scope, ready ? badge('ready', 'good') : building];
+  return [name, make('code', {}, paths.join()), scope, ready ? badge('ready', 'good') : building];
 }
