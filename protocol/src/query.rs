@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use aggregate::{AGGREGATES_MAX, Aggregate, AggregateFunction, SUM_DIGITS_MAX, Totals};
+pub use aggregate::{AGGREGATES_MAX, Aggregate, AggregateFunction, SUM_DIGITS_MAX, Subtotals};
 pub use field::{INDEX_TERMS_MAX, IndexTerms};
 pub use form::{QUERY_BYTES_MAX, QueryForm};
 pub use number::Number;

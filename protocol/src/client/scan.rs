@@ -126,7 +126,7 @@ pub struct Page {
     /// The name of the index that has named the rows. Commas separate those that have served an `or` together.
     #[serde(default)]
     pub index: Option<String>,
-    /// The value of each aggregate of the query over the rows that `count` counts, as JSON. `Totals` combines pages.
+    /// The value of each aggregate of the query over the rows that `count` counts, as JSON. `Subtotals` combines pages.
     #[serde(default)]
     pub aggregates: Vec<String>,
 }

@@ -14,7 +14,7 @@ use crate::address::Place;
 use crate::codec;
 use crate::conditional::Standing;
 use crate::object::{Conflict, Digest, DigestKey, Object};
-use crate::query::{Query, Totals};
+use crate::query::{Query, Subtotals};
 use crate::time::WallTime;
 
 /// Asks for summaries of rows instead of their objects.
@@ -102,7 +102,7 @@ pub struct RowMatch {
     /// As in `client::Row`.
     pub object: Bytes,
     /// Its part of the aggregates.
-    pub totals: Totals,
+    pub totals: Subtotals,
 }
 
 /// A query as replicas and coordinators apply it to one row.

@@ -1,6 +1,6 @@
 //! Aggregates: `sum`, `min` and `max` of a field, over the rows that match.
 //!
-//! Shape: each row has `Totals`, which merge into those of a range, a page and the whole result. They are computed from
+//! Shape: each row has `Subtotals`, which merge into those of a range, a page and the whole result. They are computed from
 //! the document as a read shows it, so a field with siblings counts once. Source: docs/documents.md#aggregates.
 //! Invariant: sums are exact, so their value does not depend on how rows are divided into pages.
 
@@ -37,7 +37,7 @@ pub enum AggregateFunction {
 
 /// The aggregates of a query over some rows. The default stands for no rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Totals(Vec<Total>);
+pub struct Subtotals(Vec<Total>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Total {
@@ -49,26 +49,26 @@ enum Total {
 impl Query {
     /// Returns the aggregates of one encoded object, for a reader at the time `wall`. Conditions are not checked.
     #[must_use]
-    pub fn totals(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Totals {
+    pub fn totals(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Subtotals {
         if self.aggregates.is_empty() {
-            return Totals::default();
+            return Subtotals::default();
         }
         self.shown_json(object, conflict, wall).map(|json| self.totals_of_json(json.as_bytes())).unwrap_or_default()
     }
 
     /// Does the same for the JSON of a document.
     #[must_use]
-    pub fn totals_of_json(&self, json: &[u8]) -> Totals {
+    pub fn totals_of_json(&self, json: &[u8]) -> Subtotals {
         let total = |Aggregate { function, path }: &Aggregate| {
             let mut total = Total::empty(*function);
             TermSource::Json(json).each_term(path, &mut |term| total.add(*function, term));
             total
         };
-        Totals(self.aggregates.iter().map(total).collect())
+        Subtotals(self.aggregates.iter().map(total).collect())
     }
 }
 
-impl Totals {
+impl Subtotals {
     /// Reads `Page::aggregates`; `None` if a text is not a scalar of JSON.
     #[must_use]
     pub fn from_json(values: &[String]) -> Option<Self> {

@@ -13,7 +13,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::json::compact;
 use shoal_protocol::object::{Conflict, Object, Operation, Value, merge};
 use shoal_protocol::query::{
-    Aggregate, FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Term, TermKey, Test, Totals,
+    Aggregate, FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Subtotals, Term, TermKey, Test,
 };
 use shoal_protocol::time::WallTime;
 
@@ -102,14 +102,14 @@ fn each_shared_case_selects_its_fields() {
 
 /// Returns the aggregates of documents, as a client combines them from pages of this size.
 fn aggregated(query: &Query, documents: &[&str], page_rows: usize) -> Result<Vec<String>, RequestError> {
-    let mut all = Totals::default();
+    let mut all = Subtotals::default();
     for documents in documents.chunks(page_rows) {
-        let mut page = Totals::default();
+        let mut page = Subtotals::default();
         for json in documents {
             page.merge(&query.aggregates, query.totals(&plain(json).encode(), Conflict::Lww, WallTime(0)));
         }
         let values = page.into_json(&query.aggregates)?;
-        all.merge(&query.aggregates, Totals::from_json(&values).expect("the values are scalars"));
+        all.merge(&query.aggregates, Subtotals::from_json(&values).expect("the values are scalars"));
     }
     all.into_json(&query.aggregates)
 }

@@ -7,7 +7,7 @@ use shoal_protocol::codec;
 use shoal_protocol::document::{apply_merge_patch, merge_patch, whole_write};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Conflict, Object, Operation};
-use shoal_protocol::query::{IndexTerms, Query, QueryForm, TermKey, Totals};
+use shoal_protocol::query::{IndexTerms, Query, QueryForm, Subtotals, TermKey};
 
 use crate::frames::message;
 use crate::objects::{apply, bound, operations};
@@ -58,7 +58,7 @@ fn find(query: &Query, object: &Object, document: &[u8]) {
         assert_eq!(query.project_json(&fields), fields, "a projection is not idempotent");
     }
     if let Ok(values) = query.totals_of_json(document).into_json(&query.aggregates) {
-        let read = Totals::from_json(&values).expect("aggregates are JSON");
+        let read = Subtotals::from_json(&values).expect("aggregates are JSON");
         assert_eq!(read.into_json(&query.aggregates), Ok(values));
     }
 

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use shoal_protocol::client::{Cursor, SCAN_LIMIT_MAX};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Value;
-use shoal_protocol::query::{Aggregate, AggregateFunction, FieldPath, Totals};
+use shoal_protocol::query::{Aggregate, AggregateFunction, FieldPath, Subtotals};
 
 use super::{Count, Scan};
 use crate::client::operate::not_a;
@@ -46,10 +46,10 @@ impl Scan {
             scan.aggregates.push(Aggregate { function, path: FieldPath::parse(path).map_err(RequestError::from)? });
         }
 
-        let (mut count, mut totals) = (Count { rows: 0, complete: true }, Totals::default());
+        let (mut count, mut totals) = (Count { rows: 0, complete: true }, Subtotals::default());
         loop {
             let page = scan.fetch_page(true).await?;
-            let of_page = Totals::from_json(&page.aggregates).filter(|_| page.aggregates.len() == aggregates.len());
+            let of_page = Subtotals::from_json(&page.aggregates).filter(|_| page.aggregates.len() == aggregates.len());
             totals.merge(&scan.aggregates, of_page.ok_or_else(|| not_a("page with aggregates"))?);
             count.rows += u64::from(page.count);
             count.complete &= page.complete;

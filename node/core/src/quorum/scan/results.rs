@@ -8,7 +8,7 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{Page, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::peer::RowMatch;
-use shoal_protocol::query::Totals;
+use shoal_protocol::query::Subtotals;
 
 use super::selection::{Position, Selection};
 use crate::quorum::ClusterView;
@@ -83,7 +83,7 @@ impl Results {
     ) -> Result<Page, RequestError> {
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
-        let (query, mut rows, mut count, mut totals) = (&selection.query, Vec::new(), 0, Totals::default());
+        let (query, mut rows, mut count, mut totals) = (&selection.query, Vec::new(), 0, Subtotals::default());
         for (position, found) in self.objects.into_iter().take_while(|(position, _)| is_within(position)) {
             count += 1;
             if selection.is_count {
