@@ -65,7 +65,7 @@ use memtable::pair::Memtables;
 use progress::StoreProgress;
 use read::cache::Cache;
 use read::loads::Loads;
-use read::scan::{ScanMemtables, Scans, join_page};
+use read::scan::Scans;
 
 pub use budget::{PRESSURE_CEILING, PRESSURE_FULL, StoreBudget, slowdown};
 pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
@@ -434,26 +434,6 @@ impl Store {
         }
         self.free_space = free_space;
         events.push(StoreEvent::FreeSpace);
-    }
-
-    fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Some((request, freshness)) = self.scans.running(read) else { return };
-        if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
-            out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
-            return;
-        }
-        let lww = self.rules.lww.contains(request.range.keyspace);
-        self.memtables.prepare_scan(&request.range);
-        let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
-        let page = join_page(request, read, &tables, &mut self.cache);
-        if !page.damaged.is_empty() {
-            events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
-        }
-        if let Some(key) = &read.suspect {
-            self.refused(key, out);
-        }
-        self.scans.finish(read.id, page);
-        self.reveal(events);
     }
 
     fn reveal(&mut self, events: &mut Vec<StoreEvent>) {

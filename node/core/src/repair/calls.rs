@@ -36,7 +36,7 @@ pub(super) enum CallPurpose {
     /// Another replica's object for a damaged row.
     Fetch(RowKey),
     /// Another replica's keys in a range that is in quarantine.
-    List(PeerScan),
+    List(Box<PeerScan>),
     /// The restored object, which is being written in place of a damaged row.
     Heal(RowKey),
     /// The sizes of a node's partitions, for the progress.

@@ -60,7 +60,7 @@ impl Repair {
                 self.send_request(to, CallPurpose::Fetch(key), request, out);
             }
             HealStep::List { to, scan } => {
-                let request = PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan.clone())));
+                let request = PeerRequest::Replica(ReplicaRequest::Scan(scan.clone()));
                 self.send_request(to, CallPurpose::List(scan), request, out);
             }
             HealStep::Release { partition, rest } => out.push(RepairEffect::Release { partition, rest }),

@@ -125,7 +125,7 @@ pub struct Holding {
 pub(super) enum HealStep {
     Request { to: NodeId, key: RowKey },
     Write { key: RowKey, object: Box<Object> },
-    List { to: NodeId, scan: PeerScan },
+    List { to: NodeId, scan: Box<PeerScan> },
     Release { partition: Partition, rest: Quarantine },
 }
 
@@ -238,7 +238,7 @@ impl Heals {
                 let excused = (!self.consistent.contains(&scan.keyspace)).then_some(&self.replaced);
                 if !job.sources.are_enough(holding, excused) {
                     let Some(to) = job.sources.next(now, holding, &is_alive) else { break };
-                    return Some(HealStep::List { to, scan });
+                    return Some(HealStep::List { to, scan: Box::new(scan) });
                 }
                 for (key, damaged) in job.turn_page() {
                     let row = self.jobs.entry(key).or_insert_with(|| {

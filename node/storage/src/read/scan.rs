@@ -14,12 +14,12 @@ use shoal_protocol::object::Object;
 
 use super::cache::Cache;
 use super::freshness::{Committed, Freshness};
-use crate::Visible;
-use crate::effect::{ScanId, ScanPage, ScanRequest, ScanRow};
+use crate::effect::{ReadEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreEffect, StoreEvent};
 use crate::key::RowKey;
 use crate::memtable::pair::Parts;
 use crate::memtable::{Memtable, MemtableEntry};
 use crate::rowset::{ScannedRow, ScannedRows};
+use crate::{Store, Visible};
 
 /// The scans of one store.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +30,28 @@ pub(crate) struct Scans {
     first_changed: BTreeMap<ScanId, RowKey>,
     /// Finished pages that may still have unsynced content.
     held: Vec<(Lsn, ScanId, ScanPage)>,
+}
+
+impl Store {
+    pub(crate) fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let Some((request, freshness)) = self.scans.running(read) else { return };
+        if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
+            out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
+            return;
+        }
+        let lww = self.rules.lww.contains(request.range.keyspace);
+        self.memtables.prepare_scan(&request.range);
+        let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
+        let page = join_page(request, read, &tables, &mut self.cache);
+        if !page.damaged.is_empty() {
+            events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
+        }
+        if let Some(key) = &read.suspect {
+            self.refused(key, out);
+        }
+        self.scans.finish(read.id, page);
+        self.reveal(events);
+    }
 }
 
 impl Scans {
