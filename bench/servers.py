@@ -1,6 +1,7 @@
 """Runs real `shoal server` processes on loopback, for the benchmarks in this directory."""
 
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -63,6 +64,14 @@ def free_ports(count):
     return ports
 
 
+@functools.cache
+def connect_info(binary):
+    """Returns the command that prints the URL of one node without connecting. Builds that lack `--offline` never connect."""
+    command = [binary, "connect-info"]
+    usage = subprocess.run([*command, "--help"], stdout=subprocess.PIPE, check=True).stdout
+    return [*command, "--offline"] if b"--offline" in usage else command
+
+
 class Servers:
     """A cluster of `count` nodes in a directory. The first nodes are the seeds."""
 
@@ -115,7 +124,7 @@ class Servers:
         self.processes[index] = None
 
     def url(self, index):
-        command = [self.binary, "connect-info", "--offline", "--config", f"node{index}.toml"]
+        command = [*connect_info(self.binary), "--config", f"node{index}.toml"]
         return subprocess.run(command, cwd=self.directory, stdout=subprocess.PIPE, check=True).stdout.decode().strip()
 
     def begin(self, *arguments, index=0, **options):
