@@ -295,6 +295,11 @@ impl<T: Clone> Replica<T> {
         self.unsynced.is_stalled(now)
     }
 
+    /// Returns whether writes have often waited long for the disk lately.
+    pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
+        self.writes.window.is_slow(now)
+    }
+
     /// Returns when `tick` must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {

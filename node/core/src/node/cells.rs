@@ -204,6 +204,7 @@ impl Cells {
             count: self.count(),
             failed_count: self.replicas().filter(|cell| !cell.store().is_serving()).count(),
             stalled_count: self.replicas().filter(|cell| cell.is_stalled(now)).count(),
+            has_slow_disk: self.replicas().any(|cell| cell.has_slow_disk(now)),
             waiting_count: self.waiting_count(),
             pressure: self.replicas().map(|cell| cell.store().pressure()).fold(0.0, f32::max),
             disk_space: self.replicas().map(|cell| cell.store().free_space()).max().unwrap_or_default(),

@@ -64,6 +64,13 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.collection_warnings(audience));
         warnings.extend(self.hot_warnings(now, audience));
         warnings.extend(self.left_warning());
+        if self.stores.has_slow_disk {
+            warnings.push(format!(
+                "{} has a slow disk: writes often wait long for their sync; check the device and what else uses it \
+                 (docs/runbooks/growing.md#a-node-is-slow)",
+                self.view.own.name
+            ));
+        }
         warnings
     }
 

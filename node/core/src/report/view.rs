@@ -124,6 +124,8 @@ pub(crate) struct StoreMetrics {
     pub(crate) failed_count: usize,
     /// Stores whose disk has synced nothing for long.
     pub(crate) stalled_count: usize,
+    /// Whether the syncs of any store are often slow.
+    pub(crate) has_slow_disk: bool,
     /// Requests that wait in replicas.
     pub(crate) waiting_count: usize,
     /// The highest pressure of any store.

@@ -19,11 +19,14 @@ pub(crate) struct WalWindow {
     latency: Duration,
     /// The timed record, when it began to wait, and the bytes synced since.
     timed: Option<(Lsn, Instant, usize)>,
+    /// One bit for each of the last eight timed records: whether its sync was slow.
+    slow_bits: u8,
+    slow_until: Instant,
 }
 
 impl Default for WalWindow {
     fn default() -> Self {
-        Self { bytes: QUEUE_BYTES_MAX / 8, latency: Duration::ZERO, timed: None }
+        Self { bytes: QUEUE_BYTES_MAX / 8, latency: Duration::ZERO, timed: None, slow_bits: 0, slow_until: Instant(0) }
     }
 }
 
@@ -36,6 +39,11 @@ impl WalWindow {
         store.unsynced_bytes() >= self.bytes
     }
 
+    /// Returns whether half of eight successive syncs were slow lately.
+    pub(crate) fn is_slow(&self, now: Instant) -> bool {
+        now < self.slow_until
+    }
+
     pub(crate) fn appended(&mut self, now: Instant, lsn: Lsn) {
         self.timed.get_or_insert((lsn, now, 0));
     }
@@ -45,6 +53,11 @@ impl WalWindow {
         self.timed = self.timed.map(|(lsn, since, sum)| (lsn, since, sum + bytes));
         let Some((_, since, bytes)) = self.timed.take_if(|(lsn, ..)| *lsn <= through) else { return };
         let delay = now.since(since);
+        self.slow_bits = (self.slow_bits << 1) | u8::from(delay > SLOW_AFTER);
+        if delay > SLOW_AFTER && self.slow_bits.count_ones() >= 4 {
+            self.slow_until = now + SLOW_FOR;
+        }
+
         if self.bytes == WINDOW_BYTES_MIN {
             // No smaller window is left to try.
             self.latency = delay;
@@ -64,12 +77,29 @@ impl WalWindow {
 
 /// The least target delay. Guess: ten syncs of a usual disk, and too short for a user to notice.
 const DELAY_MIN: Duration = Duration::from_millis(25);
+/// The wait from which a sync is slow. Guess: twice the target delay of a distant disk.
+const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// How long a disk then counts as slow, so that the warning does not flap, and ends without further writes.
+const SLOW_FOR: Duration = Duration::from_secs(100);
 /// A sync of this size takes little longer than an empty one.
 pub(super) const WINDOW_BYTES_MIN: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_is_slow_for_a_while_after_many_slow_syncs_but_not_after_one_pause() {
+        let (mut window, mut now) = (WalWindow::default(), Instant(0));
+        let verdicts = [9_000, 1, 600, 600, 600, 1].map(|ms| {
+            window.appended(now, Lsn(1));
+            now = now + Duration::from_millis(ms);
+            window.synced(now, Lsn(1), 100);
+            window.is_slow(now)
+        });
+        assert_eq!(verdicts, [false, false, false, false, true, true]);
+        assert!(!window.is_slow(now + SLOW_FOR));
+    }
 
     #[test]
     fn the_window_follows_the_rate_and_the_latency_of_the_disk() {
