@@ -146,6 +146,7 @@ tests:
       - { series: 'shoal_disk_size_bytes{instance="n2"}', values: "1000x490" }
       - { series: 'shoal_disk_reserve_bytes{instance="n1"}', values: "10x490" }
       - { series: 'shoal_disk_reserve_bytes{instance="n2"}', values: "10x490" }
+      - { series: 'shoal_disk_reusing{instance="n1"}', values: "0x485 1x4" }
     alert_rule_test:
       - { alertname: ShoalDiskFillingUp, eval_time: 285m }
       - alertname: ShoalDiskFillingUp
@@ -153,6 +154,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: n1 }
             exp_annotations: { summary: "n1 will refuse writes within four hours if its disk keeps filling", runbook: docs/runbooks/full-disk.md }
+      - { alertname: ShoalDiskFillingUp, eval_time: 490m }
       - { alertname: ShoalDiskSpaceLow, eval_time: 410m }
       - alertname: ShoalDiskSpaceLow
         eval_time: 430m

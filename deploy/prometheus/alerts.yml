@@ -96,10 +96,12 @@ groups:
           summary: "{{ $labels.instance }} has less than 15% of its disk left for writes"
           runbook: docs/runbooks/full-disk.md
 
+      # Deleting data can cure a full disk without giving space back to the filesystem.
       - alert: ShoalDiskFillingUp
         expr: |
           shoal_disk_free_bytes - 2 * shoal_disk_reserve_bytes < 0.4 * shoal_disk_size_bytes
             and predict_linear(shoal_disk_free_bytes[1h], 4 * 3600) < 2 * shoal_disk_reserve_bytes
+            unless shoal_disk_reusing == 1
         for: 5m
         labels: { severity: page }
         annotations:

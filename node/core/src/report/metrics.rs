@@ -104,6 +104,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("conditional_retries".into(), self.proposer.retries),
             ("conditional_unknown".into(), self.proposer.unknown),
             ("large_collections".into(), self.large_collections().count() as u64),
+            ("disk_reusing".into(), u64::from(self.stores.disk_space == DiskSpace::Reused)),
             ("disk_low".into(), u64::from(self.stores.disk_space >= DiskSpace::Low)),
         ];
 
