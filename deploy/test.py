@@ -35,6 +35,11 @@ class Files(unittest.TestCase):
         missing = [document for document in documents if not (DEPLOY.parent / document).exists()]
         self.assertTrue(documents and not missing, missing)
 
+    def test_no_panels_of_the_dashboard_overlap(self):
+        boxes = [panel["gridPos"] for panel in json.loads((DEPLOY / "grafana/shoal.json").read_text())["panels"]]
+        cells = [(box["x"] + x, box["y"] + y) for box in boxes for x in range(box["w"]) for y in range(box["h"])]
+        self.assertEqual(len(cells), len(set(cells)))
+
     def test_prometheus_finds_all_metrics_of_alerts_and_dashboard_in_a_cluster(self):
         dashboard = json.loads((DEPLOY / "grafana/shoal.json").read_text())
         panels = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
