@@ -18,7 +18,7 @@ pub(super) struct Filter {
     pub(super) conditions: BTreeMap<&'static str, BTreeMap<&'static str, Value>>,
     /// The branches of an `or`, which have only conditions.
     pub(super) or: Vec<Filter>,
-    /// The path whose sum and maximum a count asks for.
+    /// The path whose sum, minimum and maximum a count asks for.
     pub(super) aggregated: Option<&'static str>,
     pub(super) order: Option<&'static str>,
     pub(super) reverse: bool,
@@ -80,6 +80,7 @@ impl Filter {
         }
         if let Some(path) = self.aggregated {
             form["sum"] = json!(path);
+            form["min"] = json!(path);
             form["max"] = json!(path);
         }
         QueryForm::parse(&form.to_string()).expect("drawn queries are valid").query

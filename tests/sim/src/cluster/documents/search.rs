@@ -10,7 +10,6 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{DataRequest, Find, KeyspaceLayout, Page, Row, Scan, ScanScope};
 use shoal_protocol::object::{Object, View};
-use shoal_protocol::query::AggregateFunction;
 
 use super::filter::{Filter, PATHS, Scalar, shown_terms};
 use super::ledger::{Document, Reading, Window, content};
@@ -149,8 +148,7 @@ impl Search {
 
         if let Some((_, bounds)) = totals {
             world.count("aggregates judged");
-            let sum_index = usize::from(self.filter.query().aggregates[0].function != AggregateFunction::Sum);
-            bounds.check(&Vec::from_iter(self.pages.iter().map(|(_, page)| page)), sum_index)?;
+            bounds.check(&Vec::from_iter(self.pages.iter().map(|(_, page)| page)), &self.filter.query().aggregates)?;
         }
         let count: usize = self.pages.iter().map(|(_, page)| page.count as usize).sum();
         if (least..=most).contains(&count) {

@@ -1,9 +1,12 @@
-//! The sum and the maximum that the pages of a count may report together.
+//! The sum, the minimum and the maximum that the pages of a count may report together.
 //!
-//! Rule: both lie between the least and the greatest that the readings allow. Without siblings and open writes, these are
+//! Rule: each lies between the least and the greatest that the readings allow. Without siblings and open writes, these are
 //! equal. Source: docs/documents.md#aggregates.
 
+use std::cmp::Reverse;
+
 use shoal_protocol::client::Page;
+use shoal_protocol::query::{Aggregate, AggregateFunction};
 
 use super::filter::{Scalar, scalars};
 
@@ -11,12 +14,13 @@ use super::filter::{Scalar, scalars};
 #[derive(Debug)]
 pub(super) struct TotalBounds {
     sum: [i64; 2],
-    max: [Scalar; 2],
+    min: [Option<Reverse<Scalar>>; 2],
+    max: [Option<Scalar>; 2],
 }
 
 impl TotalBounds {
     pub(super) const fn new() -> Self {
-        Self { sum: [0; 2], max: [Scalar::Null, Scalar::Null] }
+        Self { sum: [0; 2], min: [None, None], max: [None, None] }
     }
 
     /// Adds a document that counts with one of these lists of terms.
@@ -24,27 +28,47 @@ impl TotalBounds {
         let sums = choices.iter().map(|terms| sum(terms));
         self.sum[0] += sums.clone().min().unwrap_or(0);
         self.sum[1] += sums.max().unwrap_or(0);
-        let maxima = choices.iter().map(|terms| terms.iter().max());
-        for (bound, term) in self.max.iter_mut().zip([maxima.clone().min(), maxima.max()]) {
-            *bound = bound.clone().max(term.flatten().cloned().unwrap_or(Scalar::Null));
-        }
+        raise(&mut self.min, choices, min);
+        raise(&mut self.max, choices, max);
     }
 
-    /// Checks pages whose aggregates have the sum at `sum_index`, and the maximum at the other one.
-    pub(super) fn check(&self, pages: &[&Page], sum_index: usize) -> Result<(), String> {
-        let values = |at: usize| -> Vec<Scalar> {
+    /// Checks the pages of a query that has each function once among its `aggregates`.
+    pub(super) fn check(&self, pages: &[&Page], aggregates: &[Aggregate]) -> Result<(), String> {
+        let [sums, minima, maxima] = AggregateFunction::ALL.map(|function| -> Vec<Scalar> {
+            let at = aggregates.iter().position(|each| each.function == function).expect("all are requested");
             pages
                 .iter()
                 .flat_map(|page| scalars(&page.aggregates[at].parse::<serde_json::Value>().expect("nodes send JSON")))
                 .collect()
-        };
-        let (sum, max) = (sum(&values(sum_index)), values(1 - sum_index).into_iter().max().unwrap_or(Scalar::Null));
-        if (self.sum[0]..=self.sum[1]).contains(&sum) && self.max[0] <= max && max <= self.max[1] {
+        });
+        let (sum, min, max) = (sum(&sums), min(&minima), max(&maxima));
+        if is_within(&self.sum, &sum) && is_within(&self.min, &min) && is_within(&self.max, &max) {
             Ok(())
         } else {
-            Err(format!("the sum is {sum} and the maximum {max:?}, not within {self:?}"))
+            Err(format!("the sum is {sum}, the minimum {min:?} and the maximum {max:?}, not within {self:?}"))
         }
     }
+}
+
+/// Adds a document to the bounds of a maximum.
+fn raise<T: Ord>(bounds: &mut [Option<T>; 2], choices: &[Vec<Scalar>], greatest: fn(&[Scalar]) -> Option<T>) {
+    let maxima = || choices.iter().map(|terms| greatest(terms));
+    for (bound, term) in bounds.iter_mut().zip([maxima().min(), maxima().max()]) {
+        *bound = bound.take().max(term.flatten());
+    }
+}
+
+fn is_within<T: Ord>([least, greatest]: &[T; 2], value: &T) -> bool {
+    least <= value && value <= greatest
+}
+
+/// Returns the minimum as the maximum of the reverse order, in which `None` loses to every term.
+fn min(terms: &[Scalar]) -> Option<Reverse<Scalar>> {
+    terms.iter().filter(|term| **term != Scalar::Null).min().cloned().map(Reverse)
+}
+
+fn max(terms: &[Scalar]) -> Option<Scalar> {
+    terms.iter().filter(|term| **term != Scalar::Null).max().cloned()
 }
 
 fn sum(terms: &[Scalar]) -> i64 {
