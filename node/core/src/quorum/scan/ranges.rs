@@ -37,11 +37,16 @@ pub(super) struct ComparedRange {
     runs: Option<Vec<(Position, RowRun)>>,
 }
 
+impl ComparedRange {
+    /// A gap up to the end of the list.
+    const REST: Self = Self { last: None, rows_max: usize::MAX, runs: None };
+}
+
 impl Comparison {
     /// Lets the feeds read all further rows, unless they are in a gap anyway.
     pub(super) fn give_up(&mut self) {
         if self.ranges.is_empty() {
-            self.ranges.push_back(ComparedRange { last: None, rows_max: usize::MAX, runs: None });
+            self.ranges.push_back(ComparedRange::REST);
         }
     }
 
@@ -56,7 +61,18 @@ impl Comparison {
     }
 
     /// Takes the responses of a quorum to requests that have begun at `after`.
-    pub(super) fn compare(&mut self, selection: &Selection, mut responses: Vec<Vec<RangeSummary>>) {
+    pub(super) fn compare(&mut self, selection: &Selection, responses: Vec<Vec<RangeSummary>>) {
+        self.add_ranges(selection, responses);
+        // Feeds cannot ask for digests while they read a gap. At the end of a last gap, all other lists would wait for them.
+        if selection.partitions.len() > 1 && self.ranges.pop_back_if(|range| range.runs.is_none()).is_some() {
+            self.ranges.push_back(ComparedRange::REST);
+        }
+        if self.ranges.front().is_some_and(|range| range.runs.is_some()) {
+            self.move_on();
+        }
+    }
+
+    fn add_ranges(&mut self, selection: &Selection, mut responses: Vec<Vec<RangeSummary>>) {
         let position = |(collection, key): (Bytes, Bytes)| selection.position(Bytes::new(), collection, key);
         let reach = responses.iter().filter_map(|ranges| ranges.last()?.last.clone()).map(position).min();
         let Some(at) = responses.iter().position(|ranges| ranges.first().is_some_and(|range| range.runs.is_some()))
@@ -83,9 +99,6 @@ impl Comparison {
             } else {
                 self.ranges.push_back(ComparedRange { last, rows_max, runs: None });
             }
-        }
-        if self.ranges.front().is_some_and(|range| range.runs.is_some()) {
-            self.move_on();
         }
     }
 

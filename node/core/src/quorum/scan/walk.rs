@@ -229,8 +229,10 @@ impl ListWalk {
             if comparison.has_ended || comparison.decided.len() > comparison.received_count / 2 {
                 continue;
             }
+            let gap_end = comparison.gap().and_then(|gap| gap.last.as_ref());
             for (node, feed) in list.feeds.iter() {
-                if !feed.is_low(reads_ahead) || !cx.cluster.alive.contains(node) {
+                let covers_gap = gap_end.zip(feed.rows.back()).is_some_and(|(end, (last, _))| last >= end);
+                if covers_gap || !feed.is_low(reads_ahead) || !cx.cluster.alive.contains(node) {
                     continue;
                 }
                 // Digests can be equal only if all replicas begin at one position, whenever each is asked.

@@ -115,3 +115,13 @@ fn only_the_rows_of_ranges_that_differ_move_between_nodes() {
         }
     }
 }
+
+#[test]
+fn partitions_whose_replicas_differ_share_their_round_trips() {
+    let mut cluster = table(1_500);
+    cluster.missed = (0..1_500).flat_map(|n| [2, 3].map(|node| (node, Bytes::from(format!("{n:05}"))))).collect();
+    for (json, key) in [(r#"{"where":{"n":1499}}"#, 1_499), (r#"{"where":{"n":0},"reverse":true}"#, 0)] {
+        assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), [key]);
+        assert!(cluster.rounds_count <= 100, "{json}: {} round trips", cluster.rounds_count);
+    }
+}
