@@ -28,7 +28,7 @@ use crate::task::{Execution, Task};
 impl<T: Copy> Coordinator<T> {
     /// Starts a request of a client. For a batch, see `start_batch`.
     pub fn start(&mut self, cluster: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
-        let reply = match RequestClass::of(&call.request) {
+        let reply = match RequestClass::of(&call.request, cluster.keyspaces) {
             Some(class) => self.reply_slot(cluster.now.instant, class, from, &call),
             None => Some(ReplySlot::outside(from, &call.account)),
         };
@@ -45,7 +45,8 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, items) = call.split();
-        let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Batch, from, &client) else {
+        let class = RequestClass::of_batch(&items, cluster.keyspaces);
+        let Some(reply) = self.reply_slot(cluster.now.instant, class, from, &client) else {
             return out.push(shed(from, &client.account));
         };
         match check_batch(&items) {

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::client::DataRequest;
-use shoal_protocol::id::{PARTITIONS_COUNT, Tenant};
+use shoal_protocol::client::{BatchItem, DataRequest, KeyspaceInfo, QuorumMode};
+use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT, Tenant};
 use shoal_protocol::time::Instant;
 
 use crate::admission::Shares;
@@ -23,13 +23,23 @@ pub(crate) struct Shedding(BTreeMap<(u64, RequestClass), Limiter>);
 /// Each class has its own limit, so that quick reads neither hide slow queries nor are refused for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RequestClass {
-    Read,
-    Write,
+    Read(ConsistencyLevel),
+    Write(ConsistencyLevel),
     Proposal,
-    Batch,
-    Page,
+    Batch(ConsistencyLevel),
+    Page(ConsistencyLevel),
     NewWatch,
 }
+
+/// The replicas that a request waits for. Until a failure is detected, some levels time out while others can be served.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConsistencyLevel {
+    /// `r` or `w`; 0 for a majority.
+    replicas_count: u8,
+    is_sloppy: bool,
+}
+
+type KeyspacesById = BTreeMap<KeyspaceId, KeyspaceInfo>;
 
 /// A client's request that was admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +67,12 @@ struct Limiter {
     until: Instant,
     /// The counted permits.
     open: Shares,
+    subjects: LimitedSubjects,
 }
+
+/// The subjects with timeouts or refusals, the latest last. `CROWD_COUNT` of them stand for all subjects of the credential.
+#[derive(Debug, Default)]
+struct LimitedSubjects(Vec<u64>);
 
 #[derive(Debug)]
 enum LimiterState {
@@ -84,12 +99,14 @@ impl Shedding {
     ) -> Option<Permit> {
         let tenant = call.account.tenant();
         let permit = Permit { tenant, class, arrived: now, deadline: call.deadline, is_counted: false };
-        let limiter = self.0.get_mut(&(tenant.credential, class)).filter(|limiter| now < limiter.until);
-        let Some(Limiter { state: LimiterState::Limiting { eighths, is_full, .. }, until, open }) = limiter else {
+        let limiter = self.0.get_mut(&(tenant.credential, class));
+        let limiter = limiter.filter(|limiter| now < limiter.until && limiter.subjects.covers(tenant));
+        let Some(Limiter { state: LimiterState::Limiting { eighths, is_full, .. }, until, open, subjects }) = limiter
+        else {
             return Some(permit);
         };
 
-        let abandoned_count = if class == RequestClass::Page { abandoned_count(tenant) } else { 0 };
+        let abandoned_count = if matches!(class, RequestClass::Page(_)) { abandoned_count(tenant) } else { 0 };
         let (limit, count) = (*eighths / 8, open.total() + abandoned_count);
         // Places are given out in runs. The items of an HTTP batch arrive singly, and every batch would lose some otherwise.
         *is_full = count >= if *is_full { limit - limit / 4 } else { limit };
@@ -97,6 +114,7 @@ impl Shedding {
         let fits_reserve = has_few && count < limit + RESERVE_SUBJECTS_COUNT * class.count_min();
         if *is_full && !fits_reserve {
             *until = now + STATE_LASTS;
+            subjects.insert(tenant);
             return None;
         }
         open.add(tenant, 1);
@@ -112,7 +130,8 @@ impl Shedding {
         if is_timeout && !self.0.contains_key(&key) {
             self.0.retain(|_, limiter| limiter.is_needed(now));
             let state = LimiterState::Observing { since: now, timeouts_count: 0 };
-            self.0.insert(key, Limiter { state, until: now + STATE_LASTS, open: Shares::default() });
+            let (open, subjects) = Default::default();
+            self.0.insert(key, Limiter { state, until: now + STATE_LASTS, open, subjects });
         }
 
         let Some(limiter) = self.0.get_mut(&key) else { return };
@@ -150,7 +169,10 @@ impl Limiter {
     fn on_timeout(&mut self, now: Instant, permit: Permit) {
         if self.until <= now {
             self.state = LimiterState::Observing { since: now, timeouts_count: 0 };
+            self.subjects.0.clear();
         }
+        self.subjects.insert(permit.tenant);
+
         let (waited, eighths_min) = (now.since(permit.arrived), 8 * permit.class.count_min());
         match &mut self.state {
             LimiterState::Observing { since, timeouts_count } => {
@@ -169,6 +191,7 @@ impl Limiter {
     }
 
     fn on_response(&mut self, now: Instant, permit: Permit) {
+        self.subjects.on_response(permit.tenant);
         match &mut self.state {
             LimiterState::Observing { timeouts_count: 0 | 1, .. } => self.until = now,
             LimiterState::Observing { timeouts_count, .. } => *timeouts_count -= 1,
@@ -181,28 +204,81 @@ impl Limiter {
     }
 }
 
+impl LimitedSubjects {
+    fn covers(&self, tenant: Tenant) -> bool {
+        self.0.len() == CROWD_COUNT || self.0.contains(&tenant.subject)
+    }
+
+    fn insert(&mut self, tenant: Tenant) {
+        if self.0.len() < CROWD_COUNT {
+            self.0.retain(|subject| *subject != tenant.subject);
+            self.0.push(tenant.subject);
+        }
+    }
+
+    /// While other subjects are served, occasional timeouts do not add up to a crowd.
+    fn on_response(&mut self, tenant: Tenant) {
+        if self.0.len() > 1 && !self.covers(tenant) {
+            self.0.remove(0);
+        }
+    }
+}
+
+impl ConsistencyLevel {
+    fn of_read(info: Option<&KeyspaceInfo>, r: Option<u8>) -> Self {
+        info.map_or_else(Self::default, |info| Self {
+            replicas_count: r.unwrap_or(info.spec.class.r),
+            is_sloppy: false,
+        })
+    }
+
+    fn of_write(info: Option<&KeyspaceInfo>, w: Option<u8>, quorum: Option<QuorumMode>) -> Self {
+        info.map_or_else(Self::default, |info| Self {
+            replicas_count: w.unwrap_or(info.spec.class.w),
+            is_sloppy: quorum.unwrap_or(info.spec.quorum()) == QuorumMode::Sloppy,
+        })
+    }
+}
+
 impl RequestClass {
     /// Returns the class of a request; `None` if it is never shed. A watch with a cursor waits on purpose, and a backup
     /// limits its own requests.
-    pub(crate) fn of(request: &DataRequest) -> Option<Self> {
+    pub(crate) fn of(request: &DataRequest, keyspaces: &KeyspacesById) -> Option<Self> {
+        let read = |id: KeyspaceId, r| ConsistencyLevel::of_read(keyspaces.get(&id), r);
+        let write = |id: KeyspaceId, w, quorum| Self::Write(ConsistencyLevel::of_write(keyspaces.get(&id), w, quorum));
         match request {
-            DataRequest::Get(_) | DataRequest::GetPart(..) => Some(Self::Read),
-            DataRequest::Write(_)
-            | DataRequest::Operate(_)
-            | DataRequest::OperateOnCopy(_)
-            | DataRequest::Numbered { .. } => Some(Self::Write),
+            DataRequest::Get(get) => Some(Self::Read(read(get.place.keyspace, get.r))),
+            DataRequest::GetPart(part, _) => Some(Self::Read(read(part.place.keyspace, part.r))),
+            DataRequest::Write(bound) => Some(write(bound.place.keyspace, bound.w, bound.quorum)),
+            DataRequest::Operate(operate) => Some(write(operate.place.keyspace, operate.w, operate.quorum)),
+            DataRequest::OperateOnCopy(operate) => Some(write(operate.place.keyspace, None, None)),
+            DataRequest::Numbered { operate, .. } => {
+                Some(write(operate.place.keyspace, operate.w, operate.quorum.or(Some(QuorumMode::Strict))))
+            }
             DataRequest::Propose(_) | DataRequest::ProposeOnce(_) => Some(Self::Proposal),
-            DataRequest::Scan(_) | DataRequest::Find(_) => Some(Self::Page),
+            DataRequest::Scan(_) | DataRequest::Find(_) => {
+                request.scan().map(|scan| Self::Page(read(scan.keyspace, scan.r)))
+            }
             DataRequest::Watch(watch) => watch.cursor.is_none().then_some(Self::NewWatch),
             DataRequest::Backup(_) => None,
         }
     }
 
+    /// Returns the class of a batch. It has the level of its first item.
+    pub(crate) fn of_batch(items: &[BatchItem], keyspaces: &KeyspacesById) -> Self {
+        let write = |id: KeyspaceId, w, quorum| ConsistencyLevel::of_write(keyspaces.get(&id), w, quorum);
+        Self::Batch(items.first().map_or_else(ConsistencyLevel::default, |item| match item {
+            BatchItem::Get(get) => ConsistencyLevel::of_read(keyspaces.get(&get.place.keyspace), get.r),
+            BatchItem::Write(bound) => write(bound.place.keyspace, bound.w, bound.quorum),
+            BatchItem::Operate(operate) => write(operate.place.keyspace, operate.w, operate.quorum),
+        }))
+    }
+
     /// Returns the lowest limit. Guess: a slow cluster serves so many requests of each node within a second.
     const fn count_min(self) -> usize {
         match self {
-            Self::Read | Self::Write | Self::Proposal => 16,
-            Self::Batch | Self::Page => 2,
+            Self::Read(_) | Self::Write(_) | Self::Proposal => 16,
+            Self::Batch(_) | Self::Page(_) => 2,
             // One watch of a keyspace.
             Self::NewWatch => PARTITIONS_COUNT as usize,
         }
@@ -217,5 +293,7 @@ const TIMEOUTS_COUNT_MAX: usize = 8;
 const OBSERVATION_MIN: Duration = Duration::from_millis(500);
 /// How long timeouts are remembered, and how long a limit lasts after its last refusal. Guess: longer than pauses between retries.
 const STATE_LASTS: Duration = Duration::from_secs(5);
+/// The timeouts of so many subjects limit their whole credential. Fewer ones cannot delay the others much in a fair queue.
+const CROWD_COUNT: usize = 8;
 /// So many subjects can have `count_min` requests beyond the limit, so that a few cannot lock out the others.
 const RESERVE_SUBJECTS_COUNT: usize = 16;

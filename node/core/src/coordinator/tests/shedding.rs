@@ -1,6 +1,6 @@
 //! Load shedding: when requests are refused because earlier ones have timed out.
 
-use shoal_protocol::client::{Scan, ScanScope};
+use shoal_protocol::client::{QuorumMode, Scan, ScanScope};
 use shoal_protocol::id::Tenant;
 
 use super::*;
@@ -8,10 +8,16 @@ use super::*;
 impl Scene {
     /// Sends a request `count` times, and returns how many were admitted.
     fn offer(&mut self, count: usize, request: impl Into<DataRequest>) -> usize {
+        self.offer_as(0, count, request)
+    }
+
+    fn offer_as(&mut self, subject: u64, count: usize, request: impl Into<DataRequest>) -> usize {
         let request: DataRequest = request.into();
         self.trace.clear();
         for _ in 0..count {
-            self.start(request.clone());
+            let account = self.coordinator.budget.account(Tenant { subject, ..Tenant::from(self.tenant) });
+            let call = Call { account, ..self.call(request.clone()) };
+            self.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
         }
         self.coordinator.check_invariants().unwrap();
         count - self.trace.matches("response 9 overloaded").count()
@@ -82,13 +88,30 @@ fn missed_deadlines_set_a_limit_until_a_lost_node_explains_them() {
 fn a_concurrency_limit_spares_other_classes_subjects_and_credentials() {
     let mut scene = Scene::overloaded_by(write(None));
     assert_eq!([scene.offer(20, write(None)), scene.offer(20, get(None))], [16, 20]);
-
-    let account = scene.coordinator.budget.account(Tenant { subject: 1, ..Tenant::from(scene.tenant) });
-    let call = Call { account, ..scene.call(DataRequest::from(write(None))) };
-    scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
-    assert_eq!(scene.coordinator.shedding.open_count(), 17);
+    assert_eq!(scene.offer_as(1, 20, write(None)), 20);
     scene.tenant = "bob";
     assert_eq!(scene.offer(20, write(None)), 20);
+}
+
+#[test]
+fn timeouts_of_strict_writes_refuse_no_weak_or_sloppy_ones() {
+    let mut scene = Scene::overloaded_by(write(None));
+    let sloppy = BatchItem::Write(client::Write { quorum: Some(QuorumMode::Sloppy), ..bound(put(1).encode()) });
+    assert_eq!([write(None), write(Some(1)), sloppy].map(|request| scene.offer(20, request)), [16, 20, 20]);
+}
+
+#[test]
+fn timeouts_of_many_subjects_limit_their_credential_unless_others_are_served() {
+    for (served_count, admitted_count) in [(0, 16), (1, 40)] {
+        let mut scene = Scene::overloaded_by(get(Some(1)));
+        for subject in 1..=8 {
+            scene.offer_as(subject, 1, get(Some(1)));
+            scene.hang_up_after(200);
+            scene.offer_as(100, served_count, get(Some(1)));
+            scene.serve_reads_after(1);
+        }
+        assert_eq!([101, 102].map(|subject| scene.offer_as(subject, 40, get(Some(1)))), [admitted_count; 2]);
+    }
 }
 
 #[test]
