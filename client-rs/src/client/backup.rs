@@ -110,7 +110,7 @@ impl PartitionReader {
         let place = Place { keyspace: self.keyspace, collection, key };
         let response = self.send(BackupRequest::Get { place, r: self.r, pinned: position.nodes() }).await?;
         let ClientResponse::Page(mut page) = response else { return Err(not_a("page")) };
-        page.rows.pop().map(|row| self.scan.row(row)).transpose()
+        page.rows.pop().map(|row| self.scan(position).row(row)).transpose()
     }
 
     async fn list(&self, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, Error> {

@@ -407,8 +407,11 @@ impl Scan {
         let skim = self.request.values.then(|| Skim::of(&row.object, self.info.spec.conflict(), self.client.time()));
         let skim = skim.transpose().map_err(|error| Error::Protocol { reason: error.to_string() })?;
         let (lifetime, view) = skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
-        let has_version = view.is_some() && self.info.spec.kind.has_versions();
-        let (version, lease) = if has_version { version_in(&self.info, &decode(&row.object)?) } else { (None, None) };
+
+        // A skim does not find every fault, and a backup must not replace a good copy by a wrong one.
+        let needs_object = view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
+        let object = needs_object.then(|| decode(&row.object)).transpose()?;
+        let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
         Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease, lifetime })
     }
 }
