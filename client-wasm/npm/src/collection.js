@@ -13,6 +13,7 @@ import { projectionOf, rowOf } from './views.js';
 const FEED_ROWS = 200;
 const FEED_MS = 10;
 
+const checkUnlimited = ({ aggregates, limit }) => check(!aggregates[0] || !limit, 'limit', 'aggregates cover all matching rows; remove the limit');
 const remoteRow = (access) => ({ collection, context, ...row }) => ({ ...row, ...(!access.name && { collection }), pending: false });
 
 // What collections and documents share. `access` is the client's part for one path (`Shoal.#access`). `form` converts rows:
@@ -75,6 +76,7 @@ export class Source extends Observable {
   async aggregate(query, options) {
     const { rows, name, ask } = this.#access;
     const checked = new Query(query, name);
+    checkUnlimited(checked);
     check(!query?.select, 'count', 'a count returns no rows; remove `select`');
     const { result } = await ((await this.#mustAsk(options)) ? aggregate(ask, query, options?.signal) : totalsOf(name, rows, checked));
     if (result.error) throw result.error;
@@ -86,6 +88,7 @@ export class Source extends Observable {
     const [checked, id] = [new Query(query, name), stringify(query)];
     let live = this.#lives.get(id)?.deref();
     if (!live) {
+      checkUnlimited(checked);
       live = checked.aggregates[0] ? liveTotals(name, rows, checked) : new Live(name, rows, checked, this.#formOf(checked).local);
       this.#lives.set(id, new WeakRef(live));
       this.#collected.register(live, id);

@@ -86,7 +86,7 @@ test('concurrent additions stay when a document is read, changed and put back', 
 test('selected fields and aggregates follow offline writes, and count the value that is shown', async () => {
   const [here, there] = await both('totals', 'app');
   const where = { or: [{ urgent: true }, { votes: { ge: 10 } }] };
-  const [query, chosen] = [{ where, sum: 'votes', max: 'title', limit: 1 }, { where, select: ['id', 'votes'] }];
+  const [query, chosen] = [{ where, sum: 'votes', max: 'title' }, { where, select: ['id', 'votes'] }];
   const [totals, rows] = [here.live(query), here.live(chosen)];
   await there.insert({ id: 'a', title: 'A', votes: 1, urgent: true }).acked;
   await there.insert({ id: 'b', title: 'B', votes: 9 }).acked;

@@ -66,6 +66,12 @@ test('the shared cases give the same fields and aggregates here, live and at a n
   }
 });
 
+test('aggregates refuse a limit', async () => {
+  const [list, query] = [shoal.collection('docs/plain'), { sum: 'due', limit: 2 }];
+  assert.throws(() => list.live(query), /bad query at `limit`/);
+  await assert.rejects(list.aggregate(query), /bad query at `limit`/);
+});
+
 test('fractions that a double cannot keep sort and compare exactly', async () => {
   const long = `0.1${'0'.repeat(36)}`;
   for (const [key, n] of ['2e400', '1e400', `${long}2`, `[${long}1]`, '0.10', '1e-400', '0'].entries()) {
