@@ -13,6 +13,7 @@ use super::cluster::ClusterState;
 use super::work::StepContext;
 use super::{Effect, Node, PeerTag};
 use crate::cluster::directory_check::DirectoryCheck;
+use crate::cluster::metadata::MetadataState;
 use crate::cluster::rebalancing::{self, RebalancingView};
 use crate::cluster::ring::Rings;
 use crate::decommission;
@@ -80,6 +81,12 @@ impl Node {
     #[must_use]
     pub const fn rings(&self) -> Option<&Rings> {
         self.cluster.rings.as_ref()
+    }
+
+    /// Returns the durable cluster metadata.
+    #[must_use]
+    pub const fn metadata_state(&self) -> &MetadataState {
+        self.cluster.metadata.state()
     }
 
     pub(super) fn rebalancing_view(&self) -> RebalancingView<'_> {

@@ -67,7 +67,6 @@ impl Sim {
                 if info.spec != spec {
                     self.world.find("keyspaces", format!("`{name}` was made otherwise than asked"));
                 }
-                self.world.follow_copies(&info);
                 self.history.add_space(&self.scenario, name, info.id, spec);
             }
         }

@@ -34,7 +34,7 @@ use crate::days::{Cluster, Outcome};
 
 /// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they ask for.
 #[derive(Debug)]
-pub struct Stage(Sim);
+pub struct Stage(pub(super) Sim);
 
 impl Stage {
     /// Starts a cluster, and waits until it is at rest.
@@ -274,6 +274,7 @@ impl Stage {
     /// The node's response.
     pub fn remove(&mut self, node: usize, accept_data_loss: bool) -> Result<(), RequestError> {
         self.0.admin.forget_session();
+        self.0.world.note_loss(node);
         let change = LayoutChange::Remove { node: self.0.world.id(node), accept_data_loss };
         let response =
             self.0.request(0, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(5));
@@ -373,6 +374,16 @@ impl Stage {
         match self.0.insist(0, request) {
             Some(Ok(response)) => response,
             other => panic!("{other:?} to {request:?}"),
+        }
+    }
+}
+
+impl Drop for Stage {
+    /// Checks the redundancy also of a history that does not end at rest.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.0.world.check_copies();
+            assert_eq!(self.0.world.findings.iter().find(|finding| finding.contains("] redundancy:")), None);
         }
     }
 }

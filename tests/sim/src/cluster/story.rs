@@ -153,7 +153,6 @@ impl Sim {
     pub(super) fn tell(&mut self, story: &Story) {
         self.admin.forget_session();
         let Some(info) = self.demand_keyspace_of(0, self.scenario.keyspaces[0].1.class) else { return };
-        self.world.follow_copies(&info);
         let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "story".into() };
         // Until then all nodes have heard of the keyspace.
         self.run_for(Duration::from_secs(5));

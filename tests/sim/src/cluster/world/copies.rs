@@ -7,25 +7,34 @@
 //!   r = 1 finds the key.
 //! - A holder that began with an empty disk reports under-replicated partitions until it has stored such a key.
 //!
-//! In the first two, a node counts if it has ever stored the key, because lost disks are no part of a plan. A check sends no message and
-//! draws no random number.
+//! In the first two, a node counts if it has ever stored the key, because lost disks are no part of a plan. The first keys of
+//! every keyspace are followed, until it is dropped or their rows may end. A check sends no message and draws no random number.
 //! Source: docs/design/layouts.md#rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_core::cluster::ring::{Ring, Rings};
-use shoal_protocol::client::KeyspaceInfo;
-use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
+use shoal_core::node::Node;
+use shoal_protocol::client::KeyspaceSpec;
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::object::Object;
+use shoal_protocol::time::WallTime;
 use shoal_storage::{CellId, Recovered, RowKey, RowsEffect, StoreDone, StoreEffect, WalEffect};
 
 use super::World;
 
-/// Where the keys of some keyspaces were stored.
+/// Where the followed keys were stored.
 #[derive(Debug, Default)]
 pub(super) struct KeyCopies {
-    keyspaces: BTreeMap<KeyspaceId, ReplicationClass>,
+    /// The settings of each keyspace, and the number of its followed keys.
+    keyspaces: BTreeMap<KeyspaceId, (KeyspaceSpec, usize)>,
+    /// For each key of an expiring keyspace, a time before which its row cannot end.
+    ends: BTreeMap<RowKey, WallTime>,
+    /// The latest time by which any sweep has removed rows.
+    swept_by: Option<WallTime>,
+    /// The nodes that have lost their files, or that a script has removed.
+    lost: BTreeSet<NodeId>,
     /// The nodes that have ever stored each key.
     stored: BTreeMap<RowKey, BTreeSet<NodeId>>,
     /// The keys that all replicas have had, each with the layout of that time.
@@ -42,49 +51,71 @@ pub(super) struct LoggedKeys {
 }
 
 impl KeyCopies {
-    pub(super) fn note_start(&mut self, home: &Recovered) {
+    pub(super) fn note_start(&mut self, node: NodeId, home: &Recovered) {
         if home.created {
+            if self.stored.values().any(|nodes| nodes.contains(&node)) {
+                self.lost.insert(node);
+            }
             self.by_incarnation.entry(home.leases.incarnation).or_default();
         }
     }
 
-    /// Notes that a node stores a key. Returns false for hints, and for keyspaces that are not followed.
-    fn note(&mut self, node: NodeId, incarnation: Option<Actor>, key: &RowKey) -> bool {
-        let is_followed = self.keyspaces.get(&key.keyspace()) == Some(&key.partition().class);
+    /// Notes that a node stores a key. Returns false for hints, and for keys that are not followed.
+    fn note(&mut self, id: NodeId, node: &Node, key: &RowKey) -> bool {
+        let is_followed = self.stored.contains_key(key) || self.admit(node, key);
         if is_followed {
-            self.stored.entry(key.clone()).or_default().insert(node);
-            if let Some(keys) = incarnation.and_then(|incarnation| self.by_incarnation.get_mut(&incarnation)) {
+            self.stored.entry(key.clone()).or_default().insert(id);
+            if let Some(keys) = self.by_incarnation.get_mut(&node.incarnation()) {
                 keys.insert(key.clone());
             }
         }
         is_followed
     }
+
+    /// Counts a new key, and returns whether it is among the first of its keyspace.
+    fn admit(&mut self, node: &Node, key: &RowKey) -> bool {
+        let Some(info) = node.metadata_state().keyspace_by_id(key.keyspace()) else { return false };
+        let (spec, count) = self.keyspaces.entry(info.id).or_insert((info.spec, 0));
+        let is_admitted = spec.class == key.partition().class && *count < KEYS_COUNT_MAX;
+        *count += usize::from(is_admitted);
+        is_admitted
+    }
+
+    fn note_end(&mut self, key: &RowKey, delta: &Object) {
+        if let Some(ttl_max_s) = self.keyspaces[&key.keyspace()].0.ttl_max_s() {
+            let end = WallTime(delta.hlc_max().wall().0 + u64::from(ttl_max_s) * 1_000);
+            self.ends.entry(key.clone()).and_modify(|known| *known = end.min(*known)).or_insert(end);
+        }
+    }
 }
 
 impl World {
-    /// Follows the keys of a keyspace that is never dropped, unless its rows expire or hold only votes.
-    pub(in crate::cluster) fn follow_copies(&mut self, info: &KeyspaceInfo) {
-        if !info.spec.kind.has_votes() && info.spec.ttl_max_s().is_none() {
-            self.copies.keyspaces.insert(info.id, info.spec.class);
-        }
+    /// Notes that a node's copies may be given up.
+    pub(in crate::cluster) fn note_loss(&mut self, node: usize) {
+        self.copies.lost.insert(self.id(node));
     }
 
     /// Notes the keys that an effect stores, and checks those that it deletes.
     pub(super) fn note_copies(&mut self, node: usize, cell: CellId, effect: &StoreEffect) {
         let id = self.id(node);
-        let incarnation = self.hosts[node].process.as_ref().map(|process| process.node.incarnation());
+        let Some(process) = &mut self.hosts[node].process else { return };
+        if let StoreEffect::Rows(RowsEffect::Sweep(work)) = effect {
+            self.copies.swept_by = self.copies.swept_by.max(work.expired_by);
+        }
+
         if let StoreEffect::Wal(WalEffect::Append(record)) = effect {
-            if self.copies.note(id, incarnation, &record.key)
-                && let Some(process) = &mut self.hosts[node].process
+            if self.copies.note(id, &process.node, &record.key)
                 && !process.logged.synced.contains(&record.key)
                 && process.node.rings().is_some_and(|rings| rings.is_owner(id, record.key.partition()))
-                && Object::decode(&record.delta).is_ok_and(|delta| !delta.is_vacant())
+                && let Ok(delta) = Object::decode(&record.delta)
+                && !delta.is_vacant()
             {
+                self.copies.note_end(&record.key, &delta);
                 process.logged.unsynced.push((cell, record.lsn, record.key.clone()));
             }
         } else if let StoreEffect::Rows(RowsEffect::Ingest(ingest)) = effect {
             for row in ingest.rows.iter() {
-                self.copies.note(id, incarnation, &row.key);
+                self.copies.note(id, &process.node, &row.key);
             }
         } else if let StoreEffect::Rows(RowsEffect::Drop(work)) = effect
             && work.extent.keyspace.is_none()
@@ -117,14 +148,14 @@ impl World {
         let keys: Vec<RowKey> = process.logged.synced.extract_if(.., |key| key.partition() == partition).collect();
         for key in keys {
             let others = self.copies.stored[&key].len() - 1;
-            if others < needed {
+            if others < needed && self.must_stay(&key) {
                 self.find("redundancy", format!("node {node} deletes {key:?}, which {others} other nodes have"));
             }
         }
     }
 
     /// Checks the layouts of each running node against the keys that all replicas have had.
-    pub(super) fn check_copies(&mut self) {
+    pub(in crate::cluster) fn check_copies(&mut self) {
         let fresh = self.copies.stored.keys().filter(|key| !self.copies.replicated.contains_key(*key));
         let fresh: Vec<_> = fresh.filter_map(|key| Some((key.clone(), self.replicated_under(key)?.clone()))).collect();
         self.copies.replicated.extend(fresh);
@@ -151,6 +182,8 @@ impl World {
                 && holds(node)
                 && since.is_within(ring.layout())
                 && (0..self.nodes()).any(|other| holds(other) && has(other))
+                && self.must_stay(key)
+                && self.has_source(key, ring)
         })?;
         (self.status(node)?.under_replicated_partitions == 0).then_some(key)
     }
@@ -158,7 +191,10 @@ impl World {
     fn short_key(&self, rings: &Rings) -> Option<&RowKey> {
         let is_short = |key: &RowKey, since: &Layout, ring: &Ring| {
             let mut holders = ring.preference(key.partition()).primaries.iter();
-            since.is_within(ring.layout()) && !holders.all(|holder| self.copies.stored[key].contains(holder))
+            since.is_within(ring.layout())
+                && !holders.all(|holder| self.copies.stored[key].contains(holder))
+                && self.must_stay(key)
+                && self.has_source(key, ring)
         };
         let mut replicated = self.copies.replicated.iter();
         replicated.find(|(key, since)| rings.iter().all(|ring| is_short(key, since, ring))).map(|(key, _)| key)
@@ -180,7 +216,63 @@ impl World {
         (is_safe && ring.preference(key.partition()).primaries.iter().all(has_key)).then_some(ring.layout())
     }
 
+    /// Returns false once nodes may remove a key, because its row has ended or its keyspace was dropped.
+    fn must_stay(&self, key: &RowKey) -> bool {
+        let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        self.copies.ends.get(key).is_none_or(|end| self.copies.swept_by < Some(*end))
+            && !processes.any(|process| process.node.metadata_state().is_dropped(key.keyspace()))
+    }
+
+    /// Returns false if all sources of a pull may have lost the key.
+    fn has_source(&self, key: &RowKey, ring: &Ring) -> bool {
+        self.copies.stored[key].intersection(&self.copies.lost).count() < ring.numbers(key.partition().class).pulls()
+    }
+
     fn rings_of(&self, node: usize) -> Option<&Rings> {
         self.hosts[node].process.as_ref()?.node.rings()
+    }
+}
+
+/// Most followed keys of a keyspace. Each check visits all of them.
+const KEYS_COUNT_MAX: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use shoal_protocol::client::KeyspaceKind;
+    use shoal_protocol::conditional::Change;
+    use shoal_protocol::object::Conflict;
+
+    use super::*;
+    use crate::cluster::stage::{CONSISTENT, Stage, USUAL};
+
+    #[test]
+    fn a_missing_copy_is_seen_in_each_kind_of_keyspace_until_the_key_may_go() {
+        let mut stage = Stage::new(3);
+        let kind =
+            KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_s: None, ttl_max_s: Some(60) };
+        let usual = stage.create_as("usual", USUAL);
+        let consistent = stage.create_as("consistent", CONSISTENT);
+        let expiring = stage.create_as("expiring", KeyspaceSpec { kind, ..USUAL });
+        stage.write(usual, 0..1, None);
+        stage.write(expiring, 0..1, Some(Duration::from_secs(30)));
+        stage.decide(0, consistent, 0, Change::Add { by: 1, least: None, most: None }).unwrap();
+        stage.pause(2);
+
+        let seen = |world: &mut World| {
+            [usual, consistent, expiring].map(|keyspace| {
+                let stored = world.copies.stored.clone();
+                world.copies.stored.iter_mut().find(|(key, _)| key.keyspace() == keyspace).unwrap().1.pop_first();
+                world.check_copies();
+                world.copies.stored = stored;
+                world.findings.pop().is_some()
+            })
+        };
+        assert_eq!(seen(&mut stage.0.world), [true; 3]);
+
+        stage.drop_keyspace("usual");
+        stage.pause(150);
+        assert_eq!(seen(&mut stage.0.world), [false, true, false]);
     }
 }

@@ -125,7 +125,7 @@ impl World {
 
     fn start(&mut self, node: usize, storage: Vec<Storage>, recovered: Vec<Recovered>) {
         self.count("boots");
-        self.copies.note_start(&recovered[0]);
+        self.copies.note_start(self.id(node), &recovered[0]);
         let seed = self.dice.seed();
         let zero = self.dice.below(1 << 40);
         let nonce = self.dice.number();
