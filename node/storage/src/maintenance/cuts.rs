@@ -179,6 +179,7 @@ mod tests {
             assert!(store.memtables.entries(&row_key("c")).iter().any(Option::is_some));
             assert_eq!(after(&mut store, flushed(1, 0)), ["flush through 2"]);
             assert_eq!(after(&mut store, flushed(2, 0)), ["hold 1", "flush through 3"]);
+            assert_eq!(after(&mut store, StoreDone::Space(DiskSpace::Reused)), [""; 0]);
             assert_eq!(after(&mut store, end), ["hold 0"]);
         }
     }

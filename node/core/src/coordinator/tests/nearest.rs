@@ -55,3 +55,12 @@ fn only_a_proposer_that_cannot_reach_a_majority_is_followed_by_the_next_one() {
         assert_eq!(scene.requests.len(), requests_count, "{}", scene.trace);
     }
 }
+
+#[test]
+fn a_replaced_store_is_readable_once_the_target_layout_names_it() {
+    for (generation, is_named) in [(1, false), (0, true)] {
+        let mut scene = Scene::new();
+        scene.replaced.insert(NodeId(1), store_generation(generation));
+        scene.run(|_, cluster, _| assert_eq!(cluster.is_catching_up(NodeId(1)), !is_named));
+    }
+}
