@@ -176,7 +176,7 @@ impl ClusterMetadata {
                 });
             }
             MetadataInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
-            MetadataInput::Stability(news) => self.attest(|state, _| state.stability.join(&news)),
+            MetadataInput::Stability(news) => self.attest(|state, _| state.note_stability(&news)),
             MetadataInput::Index(id, news) => self.attest(|state, _| state.keyspaces.note_index_repair(id, &news)),
             MetadataInput::Persisted { version } => self.persisted(version, out),
             MetadataInput::Change(change) => {

@@ -22,7 +22,7 @@ use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::time::{Hlc, Instant, Now};
 
-use super::keyspaces::{KeyspaceRecord, Marker};
+use super::keyspaces::{KeyspaceRecord, Marker, day_of};
 use super::majority::MajorityWait;
 use super::peers::MetadataPeers;
 use super::state::MetadataState;
@@ -100,6 +100,12 @@ impl PendingChange {
         let (id, stored) = (self.info.id, self.wait.verdict(now, state));
         match self.step {
             ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
+            // The majority must store a proposal before it settles a later day. Otherwise a node could move the horizon without
+            // the record, and drop its id as unused. `state` includes the states with which the majority has responded.
+            ChangeStage::Propose if state.stability.latest_settled() > day_of(id) => {
+                state.keyspaces.drop(id);
+                Some(Err(self.wait.unavailable(state)))
+            }
             ChangeStage::Propose | ChangeStage::Establish | ChangeStage::Set { .. } if state.is_dropped(id) => {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
@@ -300,7 +306,7 @@ impl Changes {
         }
         let is_delete_wins = spec.conflict() == Conflict::DeleteWins;
         let last = &mut self.last_ids[usize::from(is_delete_wins)];
-        let id = state.keyspaces.unused_id(*last, is_delete_wins, rng)?;
+        let id = state.keyspaces.unused_id(*last, state.stability.today, is_delete_wins, rng)?;
         *last = Some(id);
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);

@@ -5,6 +5,7 @@
 //! known. So at most one of two concurrent creations ever becomes visible, and no client writes into a
 //! keyspace that is withdrawn later. A drop is permanent and removes the record. Settings that can change are
 //! registers; their marker (hlc, store incarnation) is unique.
+//! An id begins with the day of its proposal. Before the horizon, all ids without a record count as dropped.
 //! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: no id is in both maps; settings that are fixed at creation are the same in every record of an
 //! id (a process counts its ids up from a random one).
@@ -17,7 +18,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ReplicationClass};
-use shoal_protocol::time::Hlc;
+use shoal_protocol::time::{Day, Hlc};
 use shoal_storage::DroppedKeyspaces;
 
 use super::indexes::{IndexTable, within};
@@ -103,19 +104,23 @@ impl KeyspaceTable {
         self.records.retain(|id, _| !self.dropped.contains(id));
     }
 
-    /// Returns the id for a new keyspace: the one after `last`, so that dropped ids form ranges, or else a random one.
+    /// Returns an id of `today` for a new keyspace: the one after `last`, so that dropped ids form ranges, or else a random one.
     ///
     /// # Errors
     /// `limit`: there are too many keyspaces, or too many ranges to begin another one.
     pub(super) fn unused_id(
         &self,
         last: Option<KeyspaceId>,
+        today: Day,
         is_delete_wins: bool,
         rng: &mut impl Rng,
     ) -> Result<KeyspaceId, RequestError> {
         within("keyspaces", self.records.len() + 1, KEYSPACES_COUNT_MAX)?;
         let suits = |id: &KeyspaceId| {
-            id.is_delete_wins() == is_delete_wins && !self.records.contains_key(id) && !self.dropped.contains(id)
+            day_of(*id) == today
+                && id.is_delete_wins() == is_delete_wins
+                && !self.records.contains_key(id)
+                && !self.dropped.contains(id)
         };
         if let Some(next) = last.map(|last| KeyspaceId(last.0.wrapping_add(1))).filter(suits) {
             return Ok(next);
@@ -123,7 +128,7 @@ impl KeyspaceTable {
 
         within("keyspace_id_ranges", self.dropped.ranges().len() + 1, RANGES_COUNT_MAX)?;
         loop {
-            let id = KeyspaceId(rng.next_u64());
+            let id = KeyspaceId(first_id(today).0 | (rng.next_u64() & ((1 << DAY_SHIFT) - 1)));
             let id = if is_delete_wins { id.with_delete_wins() } else { id };
             if suits(&id) {
                 return Ok(id);
@@ -134,6 +139,18 @@ impl KeyspaceTable {
     pub(super) fn drop(&mut self, id: KeyspaceId) {
         self.dropped.insert(id, id);
         self.records.remove(&id);
+    }
+
+    /// Drops all unused ids of the days before `day`, so that only live keyspaces divide their ranges. The table must have
+    /// every record of those days that is established, or still can be.
+    pub(super) fn close_gaps_before(&mut self, day: Day) {
+        let (mut start, end) = (0, first_id(day));
+        for next in self.records.range(..end).map(|(id, _)| id.0).chain([end.0]) {
+            if start < next {
+                self.dropped.insert(KeyspaceId(start), KeyspaceId(next - 1));
+            }
+            start = next + 1;
+        }
     }
 
     pub(super) fn establish(&mut self, id: KeyspaceId) {
@@ -166,9 +183,20 @@ impl KeyspaceTable {
     }
 }
 
+/// Returns the day on which a keyspace was proposed.
+pub(super) const fn day_of(id: KeyspaceId) -> Day {
+    Day((id.0 >> DAY_SHIFT) as u16)
+}
+
+fn first_id(day: Day) -> KeyspaceId {
+    KeyspaceId(u64::from(day.0) << DAY_SHIFT)
+}
+
+/// The bits of an id that follow its day.
+const DAY_SHIFT: u32 = 48;
 /// Most keyspaces at one time.
 const KEYSPACES_COUNT_MAX: usize = 10_000;
-/// Most ranges of dropped ids. They then take a third of the largest cluster metadata.
+/// Most ranges of dropped ids, which pile up only while the horizon stands still. They then take a third of the largest cluster metadata.
 const RANGES_COUNT_MAX: usize = 50_000;
 
 #[cfg(test)]
@@ -185,7 +213,7 @@ mod tests {
             // Each process draws the same numbers.
             let (mut last, mut rng) = (None, ChaCha8Rng::seed_from_u64(1));
             for _ in 0..KEYSPACES_COUNT_MAX {
-                let id = table.unused_id(last, is_delete_wins, &mut rng).unwrap();
+                let id = table.unused_id(last, Day(9), is_delete_wins, &mut rng).unwrap();
                 assert!(ids.insert(id) && id.is_delete_wins() == is_delete_wins);
                 table.drop(id);
                 last = Some(id);
@@ -193,5 +221,9 @@ mod tests {
             assert_eq!(table.dropped.ranges().len(), index + 1);
         }
         assert!(ids.iter().all(|id| table.dropped.contains(id)));
+
+        table.close_gaps_before(Day(10));
+        assert_eq!(table.dropped.ranges().len(), 1);
+        assert!(ids.iter().all(|id| table.dropped.contains(id)) && !table.dropped.contains(&first_id(Day(10))));
     }
 }

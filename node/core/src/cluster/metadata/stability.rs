@@ -63,6 +63,11 @@ impl Stability {
         Calendar { today: self.today, horizon: self.horizon.day, trusted: None }
     }
 
+    /// Returns the latest day that any member has settled.
+    pub(super) fn latest_settled(&self) -> Day {
+        self.members.values().filter_map(|member| Some(member.settled?.0)).fold(self.horizon.day, Day::max)
+    }
+
     /// Joins another state into this one. Returns whether anything changed.
     pub fn join(&mut self, other: &Self) -> bool {
         let before = self.clone();

@@ -192,7 +192,7 @@ impl MetadataState {
         self.keyspaces.records.get(&id).filter(|record| record.is_established).map(|record| record.info(id))
     }
 
-    /// Returns whether the keyspace was dropped, or withdrawn during its creation.
+    /// Returns whether the keyspace was dropped, or withdrawn during its creation. So are unused ids from before the horizon.
     #[must_use]
     pub fn is_dropped(&self, id: KeyspaceId) -> bool {
         self.keyspaces.dropped.contains(&id)
@@ -237,6 +237,15 @@ impl MetadataState {
     #[must_use]
     pub const fn losses(&self) -> &Losses {
         &self.losses
+    }
+
+    /// Joins this node's news of tombstone GC. Returns whether anything changed.
+    pub(super) fn note_stability(&mut self, news: &Stability) -> bool {
+        // Each member's progress came with all keyspaces that it knew. The ids of today stay free in any case.
+        if news.horizon.day > self.stability.horizon.day {
+            self.keyspaces.close_gaps_before(news.horizon.day.min(self.stability.today));
+        }
+        self.stability.join(news)
     }
 
     /// Makes `store` the newest store of `node`. Returns false if it already was.

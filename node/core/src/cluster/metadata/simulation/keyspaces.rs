@@ -3,6 +3,7 @@
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::object::Conflict;
+use shoal_protocol::time::Day;
 use shoal_testkit::tier;
 
 use super::*;
@@ -116,6 +117,71 @@ fn a_node_that_missed_more_changes_than_its_peers_remember_catches_up_and_brings
     world.run_for(SETTLE);
     world.assert_equal();
     assert_eq!((world.metadata(2).keyspaces().len(), world.metadata(2).state().dropped().ranges().len()), (1, 1));
+}
+
+/// Changes the progress of tombstone GC at a node, and lets that spread.
+fn advance_gc(world: &mut World, node: usize, change: impl FnOnce(&mut Stability)) {
+    let mut news = Stability::default();
+    change(&mut news);
+    world.handle(node, MetadataInput::Stability(Box::new(news)));
+    world.run_for(SETTLE);
+}
+
+#[test]
+fn before_the_horizon_only_live_keyspaces_divide_the_dropped_ids() {
+    let mut world = formed_world(1, 3);
+    let kept = acknowledged(&mut world, create("kept"));
+    let mut old_disk = MetadataState::default();
+    for day in 1..=5 {
+        acknowledged(&mut world, create("app"));
+        old_disk.keyspaces.records.extend(world.metadata(0).state().keyspaces.records.clone());
+        acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+        advance_gc(&mut world, 0, |news| news.today = Day(day));
+    }
+    assert_eq!(world.metadata(2).state().dropped().ranges().len(), 5);
+
+    // The node that moves the horizon has not heard of the newest keyspace.
+    world.link(0, 2, false);
+    world.link(1, 2, false);
+    let newest = acknowledged(&mut world, create("newest"));
+    advance_gc(&mut world, 2, |news| (news.today, news.horizon.day) = (Day(6), Day(5)));
+    world.link(0, 2, true);
+    world.run_for(SETTLE);
+    world.assert_equal();
+
+    old_disk.join(world.metadata(0).state());
+    assert_eq!(old_disk.dropped().ranges().len(), 2);
+    assert_eq!(old_disk.keyspaces().into_values().collect::<Vec<_>>(), [kept, newest]);
+}
+
+#[test]
+fn a_proposal_is_withdrawn_if_a_member_has_settled_a_later_day() {
+    let mut world = formed_world(1, 3);
+    world.link(0, 1, false);
+    world.link(0, 2, false);
+    advance_gc(&mut world, 1, |news| {
+        news.today = Day(2);
+        news.members.entry(node_id(1)).or_default().settled = Some((Day(1), RoundId(0)));
+    });
+
+    let late = world.change(0, create("app"));
+    world.link(0, 1, true);
+    world.run_for(SETTLE);
+    assert!(matches!(world.verdicts[&late], Err(RequestError::Unavailable { .. })));
+    acknowledged(&mut world, create("app"));
+}
+
+#[test]
+fn few_pushes_of_a_peer_wait_for_a_disk_that_does_not_respond() {
+    let mut world = formed_world(1, 3);
+    world.run_for(SETTLE);
+    let mut state = world.metadata(1).state().clone();
+    state.stability.today = Day(1);
+    for round in 0..20 {
+        let body = MetadataRequest::Join(state.encode().into());
+        world.handle(0, MetadataInput::Request { from: node_id(1), request: RequestId(round * 256 + 1), body });
+    }
+    assert_eq!(world.metadata(0).waiting.len(), 8);
 }
 
 #[test]
