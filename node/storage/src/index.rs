@@ -25,6 +25,7 @@ use shoal_protocol::time::Instant;
 
 use self::entry::{EntryRange, Section};
 use self::first::FirstEntries;
+use self::postings::search_set;
 use self::whole_rows::WholeRows;
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
@@ -191,9 +192,16 @@ impl Store {
         let (section, across) = (Section { partition, keyspace, index }, spec.across);
         let own = (!across).then_some(&lookup.collection[..]);
         let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
+        let early_sums = self.lookups.whole.early_sums(keyspace, index);
+        let mut wild = FirstEntries::new(WILD_COUNT_MAX, false);
+        if let Some(marks) = early_sums {
+            for partition in lookup.each_partition() {
+                search_set(marks, &Section { partition, ..section }.wild_range(own, false), &mut wild);
+            }
+        }
         let searches = [
             (ranges, FirstEntries::new(lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize, lookup.reverse)),
-            (vec![section.wild_range(own, is_merged)], FirstEntries::new(WILD_COUNT_MAX, false)),
+            (vec![section.wild_range(own, is_merged || early_sums.is_some())], wild),
         ];
         self.lookups.count += 1;
         let (id, partitions) = (LookupId(self.lookups.count), lookup.each_partition().collect());

@@ -29,7 +29,7 @@ use shoal_protocol::client::{ClientResponse, Find, Get, Page, Scan};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::index::WILD_COUNT_MAX;
+use shoal_protocol::index::{IndexStage, WILD_COUNT_MAX};
 use shoal_protocol::peer::{PeerResponse, RowRun};
 use shoal_protocol::query::Query;
 use shoal_protocol::time::{Day, Instant};
@@ -375,7 +375,8 @@ impl ScanPages {
     fn next_plan(&mut self, cx: &mut OpContext<'_>) -> Step {
         // Nothing else stops the walk of an index in the order of the result.
         if self.obstacle == IndexObstacle::Missing && self.walk.plan.is_ordered && self.walk.plan.probe_max.is_none() {
-            self.obstacle = IndexObstacle::Wild;
+            let is_repairing = self.walk.plan.indexes.iter().any(|access| access.index.stage == IndexStage::Repairing);
+            self.obstacle = if is_repairing { IndexObstacle::Building } else { IndexObstacle::Wild };
         }
         let Some(plan) = self.fallbacks.pop_front() else {
             return self.fail(cx, self.selection.needs_index(self.obstacle));

@@ -73,9 +73,9 @@ impl Section {
     }
 
     /// Returns the range of the wild rows of a collection. An index across collections has none of its `own`. Rows with
-    /// additions are wild unless the index `is_merged`.
-    pub(crate) fn wild_range(self, own: Option<&[u8]>, is_merged: bool) -> EntryRange {
-        let (first, last) = (TermKey::WILD, if is_merged { TermKey::WILD } else { TermKey::SUMMED });
+    /// additions are wild unless the index `lists_sums`.
+    pub(crate) fn wild_range(self, own: Option<&[u8]>, lists_sums: bool) -> EntryRange {
+        let (first, last) = (TermKey::WILD, if lists_sums { TermKey::WILD } else { TermKey::SUMMED });
         EntryRange { from: self.before(own, &first.0), to: self.after(own, &last.0), shared_bytes: SECTION_BYTES }
     }
 

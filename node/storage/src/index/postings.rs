@@ -10,6 +10,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
+use shoal_protocol::index::WILD_COUNT_MAX;
 
 use super::entry::{EntryRange, Section, entries_of, is_summed, weight};
 use super::first::FirstEntries;
@@ -24,7 +25,7 @@ use crate::memtable::{Delta, MemtableEntry};
 
 #[derive(Debug, Default)]
 pub(crate) struct Postings {
-    entries: BTreeSet<Arc<[u8]>>,
+    entries: EntrySet,
     keys: RowMap<KeyPostings>,
     /// The last delta that may have changed the postings of each partition.
     last: BTreeMap<Partition, Lsn>,
@@ -36,9 +37,11 @@ struct PostingSizes {
     memory: usize,
     /// The number and the length of the postings of each index that has any.
     indexes: BTreeMap<(KeyspaceId, IndexId), [u64; 2]>,
-    /// The indexes that have had a posting of a row with additions.
-    summed: BTreeSet<(KeyspaceId, IndexId)>,
+    /// The indexes that have had a posting of a row with additions, with all these marks until they are taken or too many.
+    summed: BTreeMap<(KeyspaceId, IndexId), Option<EntrySet>>,
 }
+
+pub(super) type EntrySet = BTreeSet<Arc<[u8]>>;
 
 impl PostingSizes {
     /// Counts a posting that comes, with the `sign` 1, or goes, with -1.
@@ -46,7 +49,12 @@ impl PostingSizes {
         self.memory = self.memory.saturating_add_signed(sign * memory(entry).cast_signed());
         let Some(Section { keyspace, index, .. }) = Section::of(entry) else { return };
         if sign > 0 && is_summed(entry) {
-            self.summed.insert((keyspace, index));
+            let known = self.summed.entry((keyspace, index)).or_insert_with(|| Some(EntrySet::new()));
+            if let Some(marks) = known.as_mut().filter(|marks| marks.len() < WILD_COUNT_MAX) {
+                marks.insert(Arc::from(entry));
+            } else {
+                *known = None;
+            }
         }
         let [count, bytes] = self.indexes.entry((keyspace, index)).or_default();
         *count = count.saturating_add_signed(sign as i64);
@@ -71,12 +79,22 @@ impl Postings {
 
     pub(crate) fn stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
         let [entries, bytes] = self.sizes.indexes.get(&(keyspace, index)).copied().unwrap_or_default();
-        IndexStats { entries, bytes, has_sums: self.sizes.summed.contains(&(keyspace, index)), ..IndexStats::default() }
+        IndexStats {
+            entries,
+            bytes,
+            has_sums: self.sizes.summed.contains_key(&(keyspace, index)),
+            ..IndexStats::default()
+        }
     }
 
     /// Returns how many indexes have had additions.
     pub(super) fn summed_count(&self) -> usize {
         self.sizes.summed.len()
+    }
+
+    /// Returns the marks of all rows that have had additions in the memtables; `None` if they are no longer known.
+    pub(super) fn take_summed(&mut self, index: (KeyspaceId, IndexId)) -> Option<EntrySet> {
+        self.sizes.summed.get_mut(&index).map_or_else(|| Some(EntrySet::new()), Option::take)
     }
 
     pub(crate) fn last(&self, partition: Partition) -> Lsn {
@@ -89,12 +107,7 @@ impl Postings {
 
     /// Offers the postings of a range to a page.
     pub(crate) fn search(&self, range: &EntryRange, page: &mut FirstEntries) {
-        let mut entries = self.entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
-        while let Some(entry) = if page.reverse { entries.next_back() } else { entries.next() } {
-            if !page.offer(range, entry) {
-                break;
-            }
-        }
+        search_set(&self.entries, range, page);
     }
 
     pub(super) fn add(&mut self, key: &RowKey, entries: Vec<Vec<u8>>, lsn: Lsn) {
@@ -231,6 +244,16 @@ impl Memtables {
         ensure_count("postings", entries.len(), keys.sum(|_, posted| posted.entries.len()))?;
         let is_held = keys.range((Unbounded, Unbounded)).all(|(key, _)| self.entries_bytes(key) > 0);
         ensure("postings leave with their deltas", is_held)
+    }
+}
+
+/// Offers the entries of a range to a page.
+pub(super) fn search_set(entries: &EntrySet, range: &EntryRange, page: &mut FirstEntries) {
+    let mut entries = entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
+    while let Some(entry) = if page.reverse { entries.next_back() } else { entries.next() } {
+        if !page.offer(range, entry) {
+            break;
+        }
     }
 }
 

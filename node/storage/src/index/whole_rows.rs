@@ -11,6 +11,7 @@ use shoal_protocol::index::IndexStage;
 
 use super::IndexSpecs;
 use super::entry::{Section, entries_of, weight};
+use super::postings::EntrySet;
 use crate::effect::StoreEffect;
 use crate::key::RowKey;
 use crate::memtable::Delta;
@@ -24,6 +25,8 @@ pub(crate) struct WholeRows {
     stages: BTreeMap<(KeyspaceId, IndexId), IndexStage>,
     /// Those that wait for the `older` rows.
     backfilling: BTreeSet<(KeyspaceId, IndexId)>,
+    /// The marks of the rows that had additions while their index was plain, where all are known.
+    early_sums: BTreeMap<(KeyspaceId, IndexId), EntrySet>,
     /// The rows that a backfill has found. They are not wild.
     older: BTreeSet<RowKey>,
     /// All rows that lack their postings.
@@ -43,6 +46,11 @@ impl WholeRows {
     /// Returns whether an index is on its way there.
     pub(super) fn is_pending(&self, keyspace: KeyspaceId, index: IndexId) -> bool {
         self.stages.contains_key(&(keyspace, index)) && !self.is_merged(keyspace, index)
+    }
+
+    /// Returns the marks of the only sums that a pending index may not list. Later writes have repaired their own rows.
+    pub(super) fn early_sums(&self, keyspace: KeyspaceId, index: IndexId) -> Option<&EntrySet> {
+        self.early_sums.get(&(keyspace, index)).filter(|_| self.is_pending(keyspace, index))
     }
 
     /// Returns whether an index may have rows that are wild only for now.
@@ -94,13 +102,23 @@ impl WholeRows {
 }
 
 impl Store {
-    /// Sets the stages of the indexes that are not plain. Call it after `set_indexes`.
+    /// Sets the stages of the indexes that are not plain. Call it after `set_indexes`, once no write of an earlier view can follow.
     pub fn set_index_stages(&mut self, stages: &BTreeMap<(KeyspaceId, IndexId), IndexStage>) {
         let whole = &mut self.lookups.whole;
         let new: Vec<_> = stages.keys().filter(|index| !whole.stages.contains_key(*index)).copied().collect();
         whole.stages.clone_from(stages);
+        whole.early_sums.retain(|index, _| stages.contains_key(index));
+        for index in &new {
+            // If the rows file had no sums at the last sweep, the postings have seen all additions.
+            let stored = self.row_stats().indexes.get(index);
+            let has_seen_all = stored.is_some_and(|stats| stats.rows_left == 0 && !stats.has_sums)
+                && !self.lookups.backfilling.contains(index);
+            if let Some(marks) = self.memtables.postings.take_summed(*index).filter(|_| has_seen_all) {
+                self.lookups.whole.early_sums.insert(*index, marks);
+            }
+        }
         if !new.is_empty() {
-            whole.backfilling.extend(new);
+            self.lookups.whole.backfilling.extend(new);
             self.begin_backfill(BTreeSet::new());
         }
     }

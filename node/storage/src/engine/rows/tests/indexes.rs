@@ -334,6 +334,24 @@ fn entries_count_for_memory_flush_debt_disk_and_chunks_only_in_their_own_keyspac
 }
 
 #[test]
+fn only_sums_from_before_the_fence_are_wild_during_the_repair() {
+    // A store that finds sums in its rows file cannot tell since when they are there.
+    for (sweeps_count, expected) in [(0, Ok(1)), (10, Err(Refusal::NotIndexed))] {
+        let mut rig = IndexedStore::filled(1);
+        rig.sweep(10);
+        rig.apply("c/early", &increment());
+        rig.flush();
+        rig.sweep(sweeps_count);
+        rig.store.set_index_stages(&BTreeMap::from([((keyspace(false), spec(false).id()), IndexStage::Repairing)]));
+        for number in 0..=WILD_COUNT_MAX {
+            rig.apply(&format!("c/late{number}"), &increment());
+        }
+        rig.flush();
+        assert_eq!(rig.page(&lookup(false)).map(|page| page.wild.unwrap().len()), expected);
+    }
+}
+
+#[test]
 fn counters_and_long_arrays_are_wild_until_there_are_too_many() {
     let mut rig = IndexedStore::new(1);
     rig.apply("c/counter", &increment());
