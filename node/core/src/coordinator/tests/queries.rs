@@ -8,7 +8,7 @@ use shoal_protocol::conditional::Ballot;
 use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup};
 use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::PeerScan;
-use shoal_protocol::query::{IndexTerms, QueryForm};
+use shoal_protocol::query::{FieldPath, IndexTerms, QueryForm};
 
 use super::*;
 
@@ -90,10 +90,11 @@ impl Cluster {
 
     /// Indexes the present rows of the whole keyspace.
     fn index(&mut self, path: &str, across: bool) {
-        let spec = IndexSpec { collection: Bytes::new(), paths: vec![path.parse().unwrap()], across };
+        let spec = IndexSpec { collection: Bytes::new(), paths: FieldPath::parse_list(path).unwrap(), across };
         for (partition, rows) in &self.rows {
             for ((collection, key), object) in rows {
-                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.paths[0]).into_keys().into_iter();
+                let terms =
+                    IndexTerms::of_fields(&Object::decode(object).unwrap(), &spec.paths).into_keys().into_iter();
                 let entries =
                     terms.map(|term| IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() });
                 self.entries.entry((path.into(), *partition)).or_default().extend(entries);
@@ -259,6 +260,15 @@ fn a_selective_index_is_preferred_to_the_index_of_the_order() {
 }
 
 #[test]
+fn a_compound_index_serves_several_values_of_a_leading_field() {
+    let mut cluster = Cluster::with_orders(300);
+    cluster.index("customer,open,date", false);
+    let pages = cluster.pages(find(r#"{"where":{"open":true,"customer":{"in":[2,7]}},"order":"date","limit":3}"#));
+    assert_eq!(keys(&pages), [78, 76, 74, 72, 70, 28, 26, 24, 22, 20]);
+    assert!(pages.iter().all(|page| page.index.is_some() && page.examined == page.count), "{pages:?}");
+}
+
+#[test]
 fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
     let mut cluster = Cluster::with_orders(3_000);
     let needs = |command: &str, is_building| Err(RequestError::NeedsIndex { command: command.into(), is_building });
@@ -278,7 +288,7 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
 
 #[test]
 fn all_plans_give_the_same_rows() {
-    let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"]].map(|paths| {
+    let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"], &["a,b", "b,a"]].map(|paths| {
         let mut cluster = Cluster::small();
         for n in 0..40 {
             cluster.put("c", n, format!(r#"{{"a":[{},{}],"b":{}}}"#, n % 7, n % 5, n % 3));

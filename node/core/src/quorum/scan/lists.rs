@@ -77,8 +77,8 @@ impl QueryPlan {
             return ListRequest::Scan(Box::new(scan_request(selection, list, after, portion)));
         };
 
-        let range = |terms: &TermRange| {
-            let (mut prefix, (mut from, mut to)) = (access.prefix.clone(), bounds(selection, terms));
+        let range = |(prefix, terms): (&Bytes, &TermRange)| {
+            let (mut prefix, (mut from, mut to)) = (prefix.clone(), bounds(selection, terms));
             // In the order of keys each range has one term, which the replicas leave out.
             if self.by_key && self.is_ordered {
                 prefix = [&prefix[..], &terms.from[..]].concat().into();
@@ -93,13 +93,14 @@ impl QueryPlan {
             }
             (from < to).then_some(LookupRange { prefix, from, to: Some(to) })
         };
+        let pairs = access.prefixes.iter().flat_map(|prefix| access.ranges.iter().map(move |terms| (prefix, terms)));
         ListRequest::Lookup(Box::new(PeerLookup {
             class: list.partition.class,
             partitions: [&[list.partition.index][..], &list.further[..]].concat(),
             keyspace: selection.scan.keyspace,
             index: access.index.id,
             collection: selection.collection.clone().unwrap_or_default(),
-            ranges: access.ranges.iter().filter_map(range).collect(),
+            ranges: pairs.filter_map(range).collect(),
             reverse: selection.scan.reverse,
             entries_max: portion.rows_max.min(portion.bytes_max.div_ceil(ENTRY_BYTES)),
         }))

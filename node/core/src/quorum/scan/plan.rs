@@ -32,8 +32,8 @@ pub(super) struct QueryPlan {
 #[derive(Clone, Debug)]
 pub(super) struct IndexAccess {
     pub(super) index: Index,
-    /// The keys of the terms of all fields but the last.
-    pub(super) prefix: Bytes,
+    /// The keys of the terms of all fields but the last, for each of their combinations.
+    pub(super) prefixes: Vec<Bytes>,
     pub(super) ranges: Vec<TermRange>,
 }
 
@@ -89,9 +89,11 @@ impl QueryPlan {
         for (own, branch) in selection.query.or.iter().zip(selection.query.branches()) {
             let tested = usable.iter().filter(|index| own.iter().any(|each| index.spec.paths.contains(&each.path)));
             let all = tested.filter_map(|index| IndexAccess::of(&branch, index)).filter(IndexAccess::has_condition);
-            let best = all.min_by_key(|access| (!access.ranges.iter().all(is_one_term), access.prefix.is_empty()))?;
+            let best =
+                all.min_by_key(|access| (!access.ranges.iter().all(is_one_term), access.index.spec.paths.len() == 1))?;
             plan.is_ordered &= best.ranges.iter().all(is_one_term);
-            match plan.indexes.iter_mut().find(|same| same.index.id == best.index.id && same.prefix == best.prefix) {
+            match plan.indexes.iter_mut().find(|same| same.index.id == best.index.id && same.prefixes == best.prefixes)
+            {
                 Some(same) => same.ranges.extend(best.ranges),
                 None => plan.indexes.push(best),
             }
@@ -120,18 +122,21 @@ impl QueryPlan {
 }
 
 impl IndexAccess {
-    /// Returns the part of an index that a query reads; `None` unless the query fixes all fields but the last. A compound
+    /// Returns the part of an index that a query reads; `None` unless the query lists the values of all fields but the last. A compound
     /// index is then an index of that field.
     fn of(query: &Query, index: &Index) -> Option<Self> {
         let (last, equal) = index.spec.paths.split_last()?;
-        let mut prefix = Vec::new();
+        let (mut prefixes, ranges) = (vec![Bytes::new()], query.ranges(last));
         for path in equal {
-            match &query.ranges(path)[..] {
-                [range] if is_one_term(range) => prefix.extend_from_slice(&range.from),
-                _ => return None,
+            let terms = query.ranges(path);
+            let ranges_count = prefixes.len() * terms.len() * ranges.len().max(1);
+            if !terms.iter().all(is_one_term) || (terms.len() > 1 && ranges_count > COMBINATIONS_MAX) {
+                return None;
             }
+            let pairs = prefixes.iter().flat_map(|head| terms.iter().map(move |term| [&head[..], &term.from[..]]));
+            prefixes = pairs.map(|pair| Bytes::from(pair.concat())).collect();
         }
-        Some(Self { index: index.clone(), prefix: prefix.into(), ranges: query.ranges(last) })
+        Some(Self { index: index.clone(), prefixes, ranges })
     }
 
     /// Returns whether a comparison narrows the entries.
@@ -154,3 +159,5 @@ pub(super) fn is_one_term(range: &TermRange) -> bool {
 
 /// Entries up to which an index counts as selective. Guess: reading their rows takes tens of milliseconds.
 const SELECTIVE_COUNT_MAX: usize = 1_000;
+/// Most ranges into which `in` on leading fields may divide a lookup. Guess: each costs a search in every partition.
+const COMBINATIONS_MAX: usize = 100;
