@@ -12,14 +12,14 @@ use shoal_protocol::id::{LayoutId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
-use super::metadata::{DefinitionId, IndexRepair};
+use super::metadata::{DefinitionId, IndexEvidence};
 use super::ring::{Rings, partitions};
 
 /// This node's anti-entropy exchanges for all pending indexes.
 #[derive(Debug, Default)]
 pub(crate) struct IndexExchanges {
     /// The indexes that the exchanges count for, each with the layout and the fenced nodes at their beginning.
-    basis: BTreeMap<DefinitionId, (LayoutId, BTreeSet<NodeId>)>,
+    basis: BTreeMap<DefinitionId, (LayoutId, BTreeSet<IndexEvidence>)>,
     /// For each unfinished partition, how many more peers it needs, and which can serve.
     left: BTreeMap<Partition, (usize, BTreeSet<NodeId>)>,
     request_at: Instant,
@@ -40,12 +40,12 @@ pub(crate) struct IndexRepairView<'a> {
 pub(crate) struct PendingIndex<'a> {
     pub(crate) id: DefinitionId,
     pub(crate) class: ReplicationClass,
-    /// `None` while the durable cluster metadata calls it plain.
-    pub(crate) evidence: Option<&'a IndexRepair>,
+    /// `None` while the durable cluster metadata has none.
+    pub(crate) evidence: Option<&'a BTreeSet<IndexEvidence>>,
 }
 
 pub(crate) enum IndexRepairEffect {
-    Attest(DefinitionId, IndexRepair),
+    Attest(DefinitionId, IndexEvidence),
     RestartAntiEntropy,
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
 }
@@ -57,23 +57,22 @@ impl IndexExchanges {
         for &PendingIndex { id, class, evidence } in &view.pending {
             let layout = view.rings.target().layout().id();
             // Others see an attestation only when it is durable here, and then it fences this node.
-            let Some(evidence) = evidence.filter(|evidence| evidence.fenced.contains(&view.me)) else {
-                out.push(IndexRepairEffect::Attest(
-                    id,
-                    IndexRepair { fenced: [view.me].into(), ..IndexRepair::default() },
-                ));
+            let fence = IndexEvidence::Fenced(view.me);
+            let Some(evidence) = evidence.filter(|evidence| evidence.contains(&fence)) else {
+                out.push(IndexRepairEffect::Attest(id, fence));
                 continue;
             };
             if !view.rings.older().is_empty() {
                 continue;
             }
-            let is_repaired = |node: &NodeId| evidence.repaired.contains(&(layout, *node));
+            let is_repaired = |node: &NodeId| evidence.contains(&IndexEvidence::Repaired(layout, *node));
             let needed = view.rings.target().numbers(class).syncs();
             if partitions(class).all(|partition| view.rings.each_owner(partition).filter(is_repaired).count() >= needed)
             {
-                out.push(IndexRepairEffect::Attest(id, IndexRepair { is_done: true, ..IndexRepair::default() }));
+                out.push(IndexRepairEffect::Attest(id, IndexEvidence::Merged));
             } else if view.is_complete && !is_repaired(&view.me) {
-                basis.insert(id, (layout, evidence.fenced.clone()));
+                let fenced = evidence.iter().copied().filter(|one| matches!(one, IndexEvidence::Fenced(_)));
+                basis.insert(id, (layout, fenced.collect::<BTreeSet<_>>()));
             }
         }
 
@@ -84,8 +83,7 @@ impl IndexExchanges {
         }
         if self.left.is_empty() {
             for (id, (layout, _)) in &self.basis {
-                let news = IndexRepair { repaired: [(*layout, view.me)].into(), ..IndexRepair::default() };
-                out.push(IndexRepairEffect::Attest(*id, news));
+                out.push(IndexRepairEffect::Attest(*id, IndexEvidence::Repaired(*layout, view.me)));
             }
         } else if self.request_at <= view.now {
             self.request_at = view.now + EXCHANGE_RETRY;
@@ -112,8 +110,9 @@ impl IndexExchanges {
 
     fn begin(&mut self, view: &IndexRepairView<'_>) {
         (self.left, self.request_at) = (BTreeMap::new(), view.now);
-        let is_source =
-            |node: &NodeId| *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(node));
+        let is_source = |node: &NodeId| {
+            *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(&IndexEvidence::Fenced(*node)))
+        };
         for index in view.pending.iter().filter(|index| self.basis.contains_key(&index.id)) {
             let needed = view.rings.target().numbers(index.class).pulls().saturating_sub(1);
             if needed == 0 || Rule::EarlierWritesAreRepaired.is_broken() {

@@ -55,7 +55,7 @@ use shoal_protocol::time::{Calendar, Instant, Now};
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use checkpoint::MetadataBlob;
 pub use formation::{FormationConfig, Standing};
-pub use indexes::{DefinitionId, IndexCommand, IndexRepair};
+pub use indexes::{DefinitionId, IndexCommand, IndexEvidence};
 pub use input::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
 pub use intents::{IntentCall, IntentCommand};
 pub use joining::JoinMode;
@@ -177,7 +177,7 @@ impl ClusterMetadata {
             }
             MetadataInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
             MetadataInput::Stability(news) => self.attest(|state, _| state.stability.join(&news)),
-            MetadataInput::Index(id, news) => self.attest(|state, _| state.keyspaces.note_index_repair(id, &news)),
+            MetadataInput::Index(id, news) => self.attest(|state, _| state.note_index_evidence(id, news)),
             MetadataInput::Persisted { version } => self.persisted(version, out),
             MetadataInput::Change(change) => {
                 let request = change.request;

@@ -123,7 +123,7 @@ impl Node {
         for effect in self.repairs.indexes.advance(&view) {
             match effect {
                 IndexRepairEffect::Attest(id, news) => {
-                    self.notify_metadata(cx.now, MetadataInput::Index(id, Box::new(news)), cx.out);
+                    self.notify_metadata(cx.now, MetadataInput::Index(id, news), cx.out);
                 }
                 IndexRepairEffect::RestartAntiEntropy => self.notify_repair(cx, RepairInput::Restart),
                 IndexRepairEffect::AntiEntropy(wanted) => self.notify_repair(cx, RepairInput::AntiEntropy(wanted)),

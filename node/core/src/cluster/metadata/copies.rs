@@ -65,6 +65,8 @@ impl Copies {
 
     /// Begins to persist the working copy, and returns what must be written.
     pub(super) fn persist(&mut self) -> MetadataBlob {
+        // This node may have dropped an index or its keyspace.
+        self.working.prune_index_evidence();
         let encoded = encoding::encode(&self.working, Some((&self.durable, &self.encoded)));
         let blob = self.checkpoint.store(&encoded);
         self.persisting = Some((self.version, self.working.clone(), encoded));

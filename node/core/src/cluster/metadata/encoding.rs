@@ -22,7 +22,7 @@ use shoal_protocol::time::{Hlc, WallTime};
 
 use super::credentials::Credentials;
 use super::founding::{Proposal, ProposalId};
-use super::indexes::IndexTable;
+use super::indexes::{DefinitionId, IndexEvidence, IndexTable};
 use super::keys::{ClusterKeys, SessionKey};
 use super::keyspaces::{KeyspaceRecord, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
@@ -79,6 +79,7 @@ enum StatePart {
     Horizon(Horizon),
     /// What the three variants above leave of it.
     Stability(Stability),
+    Index(DefinitionId, IndexEvidence),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -176,6 +177,7 @@ fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
         repair_rate,
         last_backup,
         stability,
+        index_evidence,
         keyspaces: _,
         credentials: _,
         policy: _,
@@ -198,6 +200,9 @@ fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
     parts.extend(given_up.iter().copied().map(StatePart::GivenUp));
     parts.extend(incarnations.iter().map(|(node, register)| StatePart::Incarnation(*node, register.marker)));
     parts.extend(rejoined.read().into_iter().map(StatePart::Rejoined));
+    for (id, evidence) in index_evidence {
+        parts.extend(evidence.iter().map(|one| StatePart::Index(*id, *one)));
+    }
 
     let mut rest = stability.clone();
     parts.extend(std::mem::take(&mut rest.members).into_iter().map(|(node, one)| StatePart::Member(node, one)));
@@ -247,6 +252,7 @@ fn add(state: &mut MetadataState, part: StatePart) {
         StatePart::Name(node, name) => _ = state.stability.names.insert(node, name),
         StatePart::Horizon(horizon) => state.stability.horizon = horizon,
         StatePart::Stability(rest) => _ = state.stability.join(&rest),
+        StatePart::Index(id, one) => _ = state.index_evidence.entry(id).or_default().insert(one),
     }
 }
 

@@ -17,6 +17,7 @@ use shoal_protocol::index::{INDEXES_COUNT_MAX, Index, IndexSpec, IndexStage};
 
 use super::ClusterMetadata;
 use super::keyspaces::KeyspaceTable;
+use super::state::MetadataState;
 
 /// A client's command about an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,51 +43,60 @@ pub(super) struct IndexTable {
     seen: BTreeMap<Actor, u64>,
     definitions: BTreeSet<IndexDefinition>,
     /// The definitions that are not plain, by their stamps.
-    repairs: BTreeMap<(u64, Actor), IndexRepair>,
+    stages: BTreeMap<(u64, Actor), IndexStage>,
 }
 
 /// Names one definition of an index. An index that is dropped and created again has another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DefinitionId {
     keyspace: KeyspaceId,
     stamp: (u64, Actor),
 }
 
 /// The evidence that takes an index from `IndexStage::Repairing` to `Merged`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IndexRepair {
-    /// The nodes that refuse the writes of coordinators which do not know the stage.
-    pub fenced: BTreeSet<NodeId>,
-    /// The nodes that have all earlier writes of their partitions in a layout.
-    pub repaired: BTreeSet<(LayoutId, NodeId)>,
-    /// Whether these were enough. The sets are then empty.
-    pub is_done: bool,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum IndexEvidence {
+    /// The node refuses the writes of coordinators which do not know the stage.
+    Fenced(NodeId),
+    /// The node has all earlier writes of its partitions in a layout.
+    Repaired(LayoutId, NodeId),
+    /// These were enough. Only the stage is kept.
+    Merged,
 }
 
-impl IndexRepair {
-    fn join(&mut self, other: &Self) {
-        if self.is_done || other.is_done {
-            *self = Self { is_done: true, ..Self::default() };
-        } else {
-            self.fenced.extend(&other.fenced);
-            self.repaired.extend(&other.repaired);
+impl MetadataState {
+    /// Adds evidence, unless its definition is dropped or merged. Returns whether it was new.
+    pub(super) fn note_index_evidence(&mut self, id: DefinitionId, news: IndexEvidence) -> bool {
+        let Some(record) = self.keyspaces.records.get_mut(&id.keyspace) else { return false };
+        if record.indexes.definitions.iter().all(|one| one.stamp != id.stamp) {
+            return false;
         }
+        let stage = record.indexes.stages.entry(id.stamp).or_insert(IndexStage::Repairing);
+        if *stage == IndexStage::Merged {
+            false
+        } else if news == IndexEvidence::Merged {
+            *stage = IndexStage::Merged;
+            self.index_evidence.remove(&id);
+            true
+        } else {
+            self.index_evidence.entry(id).or_default().insert(news)
+        }
+    }
+
+    /// Forgets the evidence of the definitions that are dropped or merged.
+    pub(super) fn prune_index_evidence(&mut self) {
+        let records = &self.keyspaces.records;
+        self.index_evidence.retain(|id, _| {
+            records.get(&id.keyspace).and_then(|record| record.indexes.stages.get(&id.stamp))
+                == Some(&IndexStage::Repairing)
+        });
     }
 }
 
 impl KeyspaceTable {
-    /// Adds evidence, unless its definition was dropped. Returns whether it was new.
-    pub(super) fn note_index_repair(&mut self, id: DefinitionId, news: &IndexRepair) -> bool {
-        let Some(table) = self.records.get_mut(&id.keyspace).map(|record| &mut record.indexes) else { return false };
-        let before = table.repairs.get(&id.stamp).cloned();
-        table.repairs.entry(id.stamp).or_default().join(news);
-        table.prune_repairs();
-        table.repairs.get(&id.stamp) != before.as_ref()
-    }
-
     /// Returns the part of a view that says which writes end with a read. It is empty if none does.
     pub(super) fn index_fence(&self) -> Vec<u8> {
-        let stamps = self.records.iter().flat_map(|(id, record)| record.indexes.repairs.keys().map(move |at| (id, at)));
+        let stamps = self.records.iter().flat_map(|(id, record)| record.indexes.stages.keys().map(move |at| (id, at)));
         stamps.flat_map(|stamp| codec::encode(&stamp).to_vec()).collect()
     }
 }
@@ -105,15 +115,16 @@ impl ClusterMetadata {
         self.copies.indexes.get(&keyspace).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the oldest definition of an index, and its evidence unless the index is plain.
+    /// Returns the oldest definition of an index, and its evidence if it has any.
     pub(crate) fn index_repair(
         &self,
         keyspace: KeyspaceId,
         index: &Index,
-    ) -> Option<(DefinitionId, Option<&IndexRepair>)> {
+    ) -> Option<(DefinitionId, Option<&BTreeSet<IndexEvidence>>)> {
         let table = &self.copies.durable.keyspaces.records.get(&keyspace)?.indexes;
         let stamp = table.definitions.iter().find(|one| one.spec == index.spec)?.stamp;
-        Some((DefinitionId { keyspace, stamp }, table.repairs.get(&stamp)))
+        let id = DefinitionId { keyspace, stamp };
+        Some((id, self.copies.durable.index_evidence.get(&id)))
     }
 
     /// Returns the stages of all indexes that are not plain.
@@ -135,24 +146,20 @@ impl IndexTable {
         for (&store, &time) in &other.seen {
             self.seen.entry(store).and_modify(|own| *own = time.max(*own)).or_insert(time);
         }
-        for (stamp, repair) in &other.repairs {
-            self.repairs.entry(*stamp).or_default().join(repair);
+        for (&stamp, &stage) in &other.stages {
+            self.stages.entry(stamp).and_modify(|own| *own = stage.max(*own)).or_insert(stage);
         }
-        self.prune_repairs();
+        self.prune_stages();
     }
 
-    fn prune_repairs(&mut self) {
-        self.repairs.retain(|stamp, _| self.definitions.iter().any(|one| one.stamp == *stamp));
+    fn prune_stages(&mut self) {
+        self.stages.retain(|stamp, _| self.definitions.iter().any(|one| one.stamp == *stamp));
     }
 
     /// Returns the latest stage of the definitions with this `spec`, which share their entries.
     fn stage(&self, spec: &IndexSpec) -> IndexStage {
-        let repairs =
-            self.definitions.iter().filter(|one| one.spec == *spec).filter_map(|one| self.repairs.get(&one.stamp));
-        repairs
-            .map(|one| if one.is_done { IndexStage::Merged } else { IndexStage::Repairing })
-            .max()
-            .unwrap_or_default()
+        let equal = self.definitions.iter().filter(|one| one.spec == *spec);
+        equal.filter_map(|one| self.stages.get(&one.stamp).copied()).max().unwrap_or_default()
     }
 
     /// Returns the indexes that count, in the order of their names.
@@ -220,14 +227,14 @@ impl IndexCommand {
                 // A slice would keep the client's whole frame in memory.
                 let spec = IndexSpec { collection: spec.collection.to_vec().into(), ..spec.clone() };
                 if spec.paths.len() > 1 {
-                    table.repairs.insert((time, self.store), IndexRepair::default());
+                    table.stages.insert((time, self.store), IndexStage::Repairing);
                 }
                 table.definitions.insert(IndexDefinition { stamp: (time, self.store), name: name.clone(), spec });
             }
         } else if table.definitions.extract_if(.., |one| one.name == *name).count() == 0 {
             return Err(bad(format!("the keyspace `{}` has no index `{name}`; see `shoal index list`", record.name)));
         }
-        table.prune_repairs();
+        table.prune_stages();
         table.seen.insert(self.store, time);
         Ok(IndexChange { command: self, time })
     }
@@ -253,7 +260,7 @@ impl IndexChange {
             (Err(_), true) if !is_over => None,
             (Err(conflict), _) => {
                 table.definitions.retain(|one| one.stamp != (self.time, *store));
-                table.prune_repairs();
+                table.prune_stages();
                 Some(Err(conflict))
             }
         }

@@ -7,7 +7,7 @@ use shoal_protocol::layout::NodeRole;
 
 use super::changes::{KeyspaceCall, KeyspaceResult};
 use super::checkpoint::MetadataBlob;
-use super::indexes::{DefinitionId, IndexRepair};
+use super::indexes::{DefinitionId, IndexEvidence};
 use super::intents::IntentCall;
 use super::layouts::StoresId;
 use super::stability::Stability;
@@ -87,7 +87,7 @@ pub enum MetadataInput {
     /// A day has begun, this store has made progress with it, or the horizon has moved.
     Stability(Box<Stability>),
     /// An index needs merged values, or their repair has made progress.
-    Index(DefinitionId, Box<IndexRepair>),
+    Index(DefinitionId, IndexEvidence),
     /// The state of a `Persist` is on stable storage.
     Persisted {
         /// The version from the effect.

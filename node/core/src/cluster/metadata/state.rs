@@ -25,6 +25,7 @@ use shoal_storage::DroppedKeyspaces;
 use super::credentials::Credentials;
 use super::encoding;
 use super::founding::Founding;
+use super::indexes::{DefinitionId, IndexEvidence};
 use super::keys::ClusterKeys;
 use super::keyspaces::KeyspaceTable;
 use super::layouts::{Fenced, Synced};
@@ -54,6 +55,8 @@ pub struct MetadataState {
     pub(super) rejoined: GSet<Actor>,
     pub(super) losses: Losses,
     pub(super) keyspaces: KeyspaceTable,
+    /// The progress of the indexes that are being repaired.
+    pub(super) index_evidence: BTreeMap<DefinitionId, BTreeSet<IndexEvidence>>,
     pub(super) credentials: Credentials,
     /// The number of changes of the rate, and its last value. The greater pair wins a join.
     pub(super) repair_rate: (u64, RateOverride),
@@ -88,6 +91,9 @@ impl MetadataState {
         self.rejoined.merge(other.rejoined.clone());
         self.losses.join(&other.losses);
         self.keyspaces.join(&other.keyspaces);
+        for (id, evidence) in &other.index_evidence {
+            self.index_evidence.entry(*id).or_default().extend(evidence);
+        }
         self.credentials.join(&other.credentials);
         self.repair_rate = self.repair_rate.max(other.repair_rate);
         self.last_backup = self.last_backup.max(other.last_backup);

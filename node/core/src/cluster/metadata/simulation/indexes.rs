@@ -4,6 +4,7 @@ use shoal_protocol::index::{INDEXES_COUNT_MAX, IndexSpec};
 use shoal_protocol::query::FieldPath;
 
 use super::*;
+use crate::cluster::metadata::IndexEvidence::{Fenced, Merged};
 
 impl World {
     fn with_keyspace(seed: u64) -> Self {
@@ -74,4 +75,33 @@ fn a_node_that_was_away_brings_no_dropped_index_back() {
     world.start(2);
     world.run_for(SETTLE);
     assert_eq!(world.paths(), ["b"]);
+}
+
+#[test]
+fn the_first_fence_of_an_index_changes_the_view_and_further_ones_not_even_the_schema() {
+    for is_dropped in [false, true] {
+        let mut world = World::with_keyspace(1);
+        let plain = world.metadata(1).view();
+        assert_eq!(world.define(&[("i", "a")]), [Ok(())]);
+        assert_eq!(world.metadata(1).view(), plain);
+
+        let keyspace = *world.metadata(0).keyspaces().keys().next().unwrap();
+        let id = world.metadata(0).index_repair(keyspace, &world.metadata(0).indexes(keyspace)[0]).unwrap().0;
+        let mut attest = |evidence| {
+            world.handle(0, MetadataInput::Index(id, evidence));
+            world.run_for(SETTLE);
+            (world.metadata(1).view(), world.metadata(1).copies.encoded.schema.fingerprint)
+        };
+        let fenced = attest(Fenced(NodeId(1)));
+        assert_ne!(fenced.0, plain);
+        assert_eq!(attest(Fenced(NodeId(2))), fenced);
+
+        if is_dropped {
+            assert_eq!(world.define(&[("i", "")]), [Ok(())]);
+        } else {
+            assert_eq!(attest(Merged).0, fenced.0);
+        }
+        world.assert_equal();
+        assert!(world.metadata(1).state().index_evidence.is_empty());
+    }
 }
