@@ -369,7 +369,8 @@ impl Stage {
         self.0.insist(node, request).expect("the node runs")
     }
 
-    fn demand(&mut self, request: &ClientRequest) -> ClientResponse {
+    /// Sends a request to node 0 in the present session.
+    pub fn demand(&mut self, request: &ClientRequest) -> ClientResponse {
         match self.0.insist(0, request) {
             Some(Ok(response)) => response,
             other => panic!("{other:?} to {request:?}"),

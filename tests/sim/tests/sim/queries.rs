@@ -7,7 +7,8 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode, Scan, ScanScope,
+    BatchItem, ClientRequest, ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate,
+    OperateOnCopy, QuorumMode, Scan, ScanScope,
 };
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::index::IndexSpec;
@@ -241,20 +242,56 @@ fn an_index_finds_a_sum_that_neither_replica_has_and_the_last_element_of_a_long_
     assert_eq!(replicas.find(r#"{"where": {"a": 7}}"#), "xy");
 }
 
-#[test]
-fn a_compound_index_refuses_no_weak_or_sloppy_write_that_lacks_a_read_quorum() {
+/// Returns a keyspace with a compound index, in which writes have a quorum and reads have none.
+fn without_read_quorum(mode: QuorumMode) -> (Stage, KeyspaceId) {
     let mut stage = Stage::new(3);
-    let mut spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };
+    let mut spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL }.with_quorum(mode);
     spec.class.r = 3;
     let keyspace = stage.create_as("app", spec);
     stage.create_index("app", index(&["b", "a"]));
     stage.pause(30);
     stage.act(Act::Crash(2));
     stage.pause(30);
+    (stage, keyspace)
+}
+
+fn addition(place: Place) -> Operate {
+    let operation = Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 1 }.into() };
+    Operate { place, operation, context: None, w: None, quorum: None }
+}
+
+#[test]
+fn a_compound_index_refuses_no_weak_or_sloppy_write_that_lacks_a_read_quorum() {
+    let (mut stage, keyspace) = without_read_quorum(QuorumMode::Strict);
     for (w, quorum) in [(Some(1), None), (None, Some(QuorumMode::Sloppy))] {
         let place = Place { keyspace, collection: "room".into(), key: "x".into() };
-        let operation = Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 1 }.into() };
-        let response = stage.send(0, DataRequest::Operate(Operate { place, operation, context: None, w, quorum }));
+        let response = stage.send(0, DataRequest::Operate(Operate { w, quorum, ..addition(place) }));
         assert!(matches!(&response, Ok(ClientResponse::Written(written)) if written.weak), "{response:?}");
+    }
+}
+
+/// No read has a quorum here, so `weak` shows that a sloppy write has tried one.
+#[test]
+fn each_kind_of_write_and_its_repetition_end_with_a_read_only_in_the_scope_of_the_index() {
+    let (mut stage, keyspace) = without_read_quorum(QuorumMode::Sloppy);
+    for collection in ["room", "hall"] {
+        let operate = |key| addition(Place { keyspace, collection: collection.into(), key });
+        let Operate { place, operation, .. } = operate("copy".into());
+        let on_copy = OperateOnCopy { place, operation, seen: None, contexts: Vec::new(), offline: None };
+        // The node turns this into a bound write, as sessions and browsers send them.
+        let numbered = DataRequest::Numbered { operate: Box::new(operate("numbered".into())), number: 1 };
+        for request in [
+            ClientRequest::Data(DataRequest::Operate(operate("plain".into()))),
+            ClientRequest::Data(DataRequest::OperateOnCopy(on_copy)),
+            ClientRequest::Data(numbered.clone()),
+            ClientRequest::Data(numbered),
+            ClientRequest::Batch(vec![BatchItem::Operate(operate("batch".into()))]),
+        ] {
+            let response = stage.demand(&request);
+            let response =
+                if let ClientResponse::Batch(mut all) = response { all.remove(0).unwrap() } else { response };
+            let ClientResponse::Written(written) = response else { panic!("{response:?}") };
+            assert_eq!(written.weak, collection == "room", "{request:?}");
+        }
     }
 }
