@@ -260,15 +260,6 @@ fn a_selective_index_is_preferred_to_the_index_of_the_order() {
 }
 
 #[test]
-fn a_compound_index_serves_several_values_of_a_leading_field() {
-    let mut cluster = Cluster::with_orders(300);
-    cluster.index("customer,open,date", false);
-    let pages = cluster.pages(find(r#"{"where":{"open":true,"customer":{"in":[2,7]}},"order":"date","limit":3}"#));
-    assert_eq!(keys(&pages), [78, 76, 74, 72, 70, 28, 26, 24, 22, 20]);
-    assert!(pages.iter().all(|page| page.index.is_some() && page.examined == page.count), "{pages:?}");
-}
-
-#[test]
 fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
     let mut cluster = Cluster::with_orders(3_000);
     let needs = |command: &str, is_building| Err(RequestError::NeedsIndex { command: command.into(), is_building });

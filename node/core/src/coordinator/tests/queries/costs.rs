@@ -115,3 +115,12 @@ fn only_the_rows_of_ranges_that_differ_move_between_nodes() {
         }
     }
 }
+
+#[test]
+fn a_compound_index_serves_several_values_of_a_leading_field() {
+    let mut cluster = Cluster::with_orders(300);
+    cluster.index("customer,open,date", false);
+    let pages = cluster.pages(find(r#"{"where":{"open":true,"customer":{"in":[2,7]}},"order":"date","limit":3}"#));
+    assert_eq!(keys(&pages), [78, 76, 74, 72, 70, 28, 26, 24, 22, 20]);
+    assert!(pages.iter().all(|page| page.index.is_some() && page.examined == page.count), "{pages:?}");
+}
