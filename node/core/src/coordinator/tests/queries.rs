@@ -8,7 +8,7 @@ use shoal_protocol::conditional::Ballot;
 use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup};
 use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::PeerScan;
-use shoal_protocol::query::{IndexTerms, QueryForm};
+use shoal_protocol::query::{FieldPath, IndexTerms, QueryForm};
 
 use super::*;
 
@@ -90,10 +90,11 @@ impl Cluster {
 
     /// Indexes the present rows of the whole keyspace.
     fn index(&mut self, path: &str, across: bool) {
-        let spec = IndexSpec { collection: Bytes::new(), paths: vec![path.parse().unwrap()], across };
+        let spec = IndexSpec { collection: Bytes::new(), paths: FieldPath::parse_list(path).unwrap(), across };
         for (partition, rows) in &self.rows {
             for ((collection, key), object) in rows {
-                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.paths[0]).into_keys().into_iter();
+                let terms =
+                    IndexTerms::of_fields(&Object::decode(object).unwrap(), &spec.paths).into_keys().into_iter();
                 let entries =
                     terms.map(|term| IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() });
                 self.entries.entry((path.into(), *partition)).or_default().extend(entries);
@@ -278,7 +279,7 @@ fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
 
 #[test]
 fn all_plans_give_the_same_rows() {
-    let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"]].map(|paths| {
+    let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"], &["a,b", "b,a"]].map(|paths| {
         let mut cluster = Cluster::small();
         for n in 0..40 {
             cluster.put("c", n, format!(r#"{{"a":[{},{}],"b":{}}}"#, n % 7, n % 5, n % 3));
