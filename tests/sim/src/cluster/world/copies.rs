@@ -257,7 +257,7 @@ mod tests {
         let expiring = stage.create_as("expiring", KeyspaceSpec { kind, ..USUAL });
         stage.write(usual, 0..1, None);
         stage.write(expiring, 0..1, Some(Duration::from_secs(30)));
-        stage.decide(0, consistent, 0, Change::Add { by: 1, least: None, most: None }).unwrap();
+        stage.decide(0, consistent, 0, Change::Add { by: 1, least: None, most: None }).unwrap().unwrap();
         stage.pause(2);
 
         let seen = |world: &mut World| {
