@@ -203,6 +203,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("not_serving", 4),
     ("disk_full", 4),
     ("hints_full", 4),
+    ("wrong_region", 2),
     ("unsupported", 1),
     ("incompatible", 1),
     ("doubled", 1),

@@ -127,6 +127,7 @@ impl BoundOperation {
             is_restore: false,
             must_win: false,
             has_read: self.has_read,
+            level: None,
         }
     }
 }

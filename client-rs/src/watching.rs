@@ -82,7 +82,9 @@ impl Watching {
             Stage::Following { cursor } => {
                 DataRequest::Watch(Watch { place, cursor: Some(cursor.clone()), partition: None })
             }
-            Stage::Listing { .. } if !place.key.is_empty() => DataRequest::Get(Get { place, r: None, min_ctx: None }),
+            Stage::Listing { .. } if !place.key.is_empty() => {
+                DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })
+            }
             Stage::Listing { page, .. } => DataRequest::Scan(Scan {
                 keyspace: place.keyspace,
                 scope: ScanScope::Collection(place.collection),
@@ -94,6 +96,7 @@ impl Watching {
                 r: None,
                 from: None,
                 to: None,
+                level: None,
             }),
         }
     }

@@ -167,6 +167,7 @@ mod tests {
             session,
             wall: WallTime(3),
             features: Features::OWN,
+            region: String::new(),
         }
     }
 

@@ -97,7 +97,15 @@ impl Sandbox {
                     let session = hello.session.unwrap_or_else(|| self.grant(connection, wall));
                     let cluster = ClusterId(1);
                     let node = NodeId(1);
-                    let welcome = Welcome { version: 1, cluster, node, session, wall, features: Features::OWN };
+                    let welcome = Welcome {
+                        version: 1,
+                        cluster,
+                        node,
+                        session,
+                        wall,
+                        features: Features::OWN,
+                        region: String::new(),
+                    };
                     let Some(open) = self.connections.get_mut(&connection) else { return false };
                     open.session = Some(session);
                     write_frame(&mut open.out, FrameKind::Welcome, RequestId(0), |out| {
@@ -220,10 +228,10 @@ impl Sandbox {
         let conflict = self.conflicts.get(name.as_str()).copied().unwrap_or(Conflict::Siblings);
         let id = if conflict == Conflict::DeleteWins { id.with_delete_wins() } else { id };
         let spec = KeyspaceSpec {
-            class: ReplicationClass { n: 1, r: 0, w: 0 },
+            class: ReplicationClass::new(1, 0, 0),
             ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(conflict))
         };
-        self.keyspaces.entry(name.clone()).or_insert(KeyspaceInfo { id, name, spec }).clone()
+        self.keyspaces.entry(name.clone()).or_insert(KeyspaceInfo { id, name, spec, area: None }).clone()
     }
 
     fn write(&mut self, connection: u32, write: &Write, wall: WallTime) -> Result<Written, RequestError> {

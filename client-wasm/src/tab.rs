@@ -322,7 +322,7 @@ impl Tab {
 
     /// Reads an object from the node. A later write to it replaces the state that was read.
     pub fn fetch(&mut self, query: QueryId, place: Place, out: &mut Vec<Action>) {
-        let get = Get { place: place.clone(), r: None, min_ctx: None };
+        let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
         self.send_request(RequestPurpose::Object(query, place), BrowserRequest::Data(DataRequest::Get(get)), out);
     }
 

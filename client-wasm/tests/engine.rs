@@ -92,6 +92,7 @@ impl Page {
             session,
             wall: WallTime(3),
             features: Features::OWN,
+            region: String::new(),
         };
         self.hear(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome, out));
         hello.session
@@ -120,7 +121,7 @@ fn page() -> Page {
     let name = KeyspaceName::new("app").unwrap();
     assert_eq!(body, ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }));
     let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
-    let info = KeyspaceInfo { id: KeyspaceId(1), name, spec };
+    let info = KeyspaceInfo { id: KeyspaceId(1), name, spec, area: None };
     let response: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));
     page.hear(FrameKind::Response, request, |out| codec::encode_to(&response, out));
     page

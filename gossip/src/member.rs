@@ -28,6 +28,7 @@ pub(crate) mod tests {
             presence: Presence::Parting,
             condition: MemberCondition::Incomplete,
             features: Features(5),
+            region: String::new(),
         }
     }
 }

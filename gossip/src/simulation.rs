@@ -123,6 +123,7 @@ pub fn member(node: NodeId, boot_nonce: u64) -> Member {
         presence: Presence::Stays,
         condition: MemberCondition::Working,
         features: Features::OWN,
+        region: String::new(),
     }
 }
 

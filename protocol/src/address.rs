@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_collection_is_one_partition_and_keys_of_a_key_layout_are_spread() {
-        let class = ReplicationClass { n: 3, r: 0, w: 0 };
+        let class = ReplicationClass::new(3, 0, 0);
         let place = |collection: &str, key: String| Place {
             keyspace: KeyspaceId(7),
             collection: Bytes::copy_from_slice(collection.as_bytes()),
@@ -306,7 +306,7 @@ mod tests {
         };
         // A fixed value: if it changed, two versions would choose different proposers.
         assert_eq!(place("chat", "42".into()).row_hash(), 0xe486_da3a_4366_21a6);
-        let class = ReplicationClass { n: 3, r: 0, w: 0 };
+        let class = ReplicationClass::new(3, 0, 0);
         for collection in ["chat", ""] {
             let partition = place(collection, "0".into()).partition(class);
             let places = (0..100_000).map(|i| place(collection, format!("{i}")));

@@ -28,6 +28,7 @@ use crate::healing::{Explanation, GcReport, RateOverride, RepairProgress, Repair
 use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ViewId};
 use crate::member::{Liveness, MemberCondition, Presence};
 use crate::object::Operation;
+use crate::region::{Area, Level};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
@@ -69,6 +70,9 @@ pub struct Welcome {
     pub wall: WallTime,
     /// What the node supports.
     pub features: Features,
+    /// The node's region; empty if it has none.
+    #[serde(default)]
+    pub region: String,
 }
 
 /// A session, with the proof that a node of this cluster granted it.
@@ -112,6 +116,9 @@ pub struct Get {
     pub r: Option<u8>,
     /// Context that the response must include, for consistent reads after writes.
     pub min_ctx: Option<EncodedContext>,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 /// A delta bound by the client's session.
@@ -138,6 +145,9 @@ pub struct Write {
     pub must_win: bool,
     /// Whether this is a patch that is based on a read. Its values are then accepted beside other types, as concurrent with them.
     pub has_read: bool,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 /// An operation without a session, which a replica must mint.
@@ -154,6 +164,9 @@ pub struct Operate {
     pub w: Option<u8>,
     /// Quorum mode; `None` for the keyspace's setting.
     pub quorum: Option<QuorumMode>,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 /// An operation without a session, from a client that keeps a copy of the object. Such a client has seen parts of
@@ -170,6 +183,9 @@ pub struct OperateOnCopy {
     pub contexts: Vec<EncodedContext>,
     /// For a write that was made offline. `seen` is then ignored, and `contexts` must prove the removal.
     pub offline: Option<Box<OfflineTerms>>,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 /// What a replica needs to bind an offline write as its client would have.
@@ -240,6 +256,9 @@ pub enum ClientResponse {
     /// The time of a backup is stored.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     BackupRecorded,
+    /// One report on the other regions for each known member, in id order.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Regions(Vec<crate::region::RegionView>),
 }
 
 impl ClientResponse {
@@ -338,6 +357,8 @@ pub struct KeyspaceChange {
     pub quorum: Option<QuorumMode>,
     /// A new default expiry; `Some(None)` removes it.
     pub ttl_s: Option<Option<u32>>,
+    /// A new default level.
+    pub level: Option<Level>,
 }
 
 /// A `KeyspaceChange` in a message. MessagePack has one nil for both `None` and `Some(None)`.
@@ -346,17 +367,19 @@ struct SentChange {
     quorum: Option<QuorumMode>,
     ttl_s: Option<u32>,
     removes_ttl: bool,
+    #[serde(default)]
+    level: Option<Level>,
 }
 
 impl From<KeyspaceChange> for SentChange {
-    fn from(KeyspaceChange { quorum, ttl_s }: KeyspaceChange) -> Self {
-        Self { quorum, ttl_s: ttl_s.flatten(), removes_ttl: ttl_s == Some(None) }
+    fn from(KeyspaceChange { quorum, ttl_s, level }: KeyspaceChange) -> Self {
+        Self { quorum, ttl_s: ttl_s.flatten(), removes_ttl: ttl_s == Some(None), level }
     }
 }
 
 impl From<SentChange> for KeyspaceChange {
-    fn from(SentChange { quorum, ttl_s, removes_ttl }: SentChange) -> Self {
-        Self { quorum, ttl_s: if removes_ttl { Some(None) } else { ttl_s.map(Some) } }
+    fn from(SentChange { quorum, ttl_s, removes_ttl, level }: SentChange) -> Self {
+        Self { quorum, ttl_s: if removes_ttl { Some(None) } else { ttl_s.map(Some) }, level }
     }
 }
 
@@ -369,6 +392,9 @@ pub struct KeyspaceInfo {
     pub name: KeyspaceName,
     /// Its settings.
     pub spec: KeyspaceSpec,
+    /// Where it is stored; `None` while the cluster names no regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub area: Option<Area>,
 }
 
 /// The holders of every partition of a replication class.
@@ -378,7 +404,7 @@ pub struct Routes {
     pub view: ViewId,
     /// The nodes of the layout.
     pub nodes: Vec<NodeEndpoint>,
-    /// For each partition, the preference list as indexes into `nodes`.
+    /// For each partition, the owners in all regions as indexes into `nodes`.
     pub preference: Vec<Vec<u16>>,
 }
 
@@ -396,6 +422,9 @@ pub struct NodeEndpoint {
     pub weight: u32,
     /// Addresses for clients as `host:port`, in order of preference.
     pub addresses: Vec<String>,
+    /// The node's region; empty if it has none.
+    #[serde(default)]
+    pub region: String,
 }
 
 /// The status of one node, and its view of the others.

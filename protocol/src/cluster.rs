@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{LayoutId, NodeId, ReplicationClass};
 use crate::layout::NodeRole;
+use crate::region::Area;
 
 /// A change of the layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +34,20 @@ pub enum LayoutChange {
     /// Go on without what only lost disks had, after most replicas of a partition have lost their data. Committed
     /// writes of consistent keyspaces can be rolled back. `layout_refused` if the node knows of no such loss.
     AcceptDataLoss,
+    /// Replace the settings of the area with this name. Its keyspaces move to the new regions.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    SetArea(Area),
+    /// Put all nodes that have no region into this one.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    NameRegion(String),
+    /// Take a region out of all areas, and let its nodes leave.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    RemoveRegion {
+        /// The region.
+        region: String,
+        /// The region is lost: do not wait for its nodes, and give up the writes that only they have.
+        accept_data_loss: bool,
+    },
 }
 
 /// Changes of a node's role; `None` leaves a setting unchanged.
@@ -62,6 +77,9 @@ pub struct Layouts {
     pub pulls: (u64, u64),
     /// Nodes that gave up their data and still hand over hints. They must not be stopped yet.
     pub parting: Vec<NodeId>,
+    /// The areas that are in use; none if no region is named.
+    #[serde(default)]
+    pub areas: Vec<Area>,
 }
 
 /// The current and the staged role of a node.

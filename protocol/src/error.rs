@@ -61,7 +61,7 @@ pub enum RequestError {
     Limit {
         /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`, `ranges`, `collection`,
         /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`,
-        /// `consistent_value`, `watches`, `sum_digits`, `min_max_bytes`.
+        /// `consistent_value`, `watches`, `sum_digits`, `min_max_bytes`, `areas`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,
@@ -144,12 +144,15 @@ pub enum RequestError {
     /// Too few replicas responded, or for a read too few with complete data. Also returned if too few nodes
     /// responded to change a layout or to prove that a keyspace does not exist. Nothing was stored. Try again
     /// later.
-    #[error("unavailable: {replied} of {needed} replicas responded")]
+    #[error("unavailable: {replied} of {needed} replicas responded{}", in_region(.region.as_deref()))]
     Unavailable {
         /// Number of responses.
         replied: u8,
         /// Number needed.
         needed: u8,
+        /// The region that lacks its quorum, if the keyspace has several.
+        #[serde(default)]
+        region: Option<String>,
     },
     /// The node has reached a limit and did no work. Try again after the given time, or at another node.
     #[error("overloaded ({}); try again in {retry_after_ms} ms", .resource.name())]
@@ -249,6 +252,14 @@ pub enum RequestError {
         command: String,
         /// Whether the index exists, and too few replicas have built it.
         is_building: bool,
+    },
+    /// The keyspace is confined to other regions than this node's. Nothing changed. Connect to one of `addresses`.
+    #[error("the keyspace is confined to other regions; connect to a node{}", in_region(.regions.first().map(String::as_str)))]
+    WrongRegion {
+        /// The keyspace's regions.
+        regions: Vec<String>,
+        /// Addresses of nodes in them, as `host:port`.
+        addresses: Vec<String>,
     },
     /// A request about a group was refused. The group has not changed.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
@@ -384,6 +395,7 @@ impl RequestError {
             Self::QuotaExceeded { .. } => "quota_exceeded",
             Self::NotServing { .. } => "not_serving",
             Self::DiskFull => "disk_full",
+            Self::WrongRegion { .. } => "wrong_region",
             Self::HintsFull => "hints_full",
             Self::LayoutRefused { .. } => "layout_refused",
             Self::Unsupported => "unsupported",
@@ -480,6 +492,10 @@ pub(crate) fn explain_type(field: &[String], found: &TypeTag, wanted: &TypeTag) 
         TypeTag::Register => "a register",
     };
     format!("field `{field}` is not {wanted}; replace or remove it first")
+}
+
+fn in_region(region: Option<&str>) -> String {
+    region.map(|region| format!(" in region `{region}`")).unwrap_or_default()
 }
 
 fn explain_grant(grant: &str) -> String {

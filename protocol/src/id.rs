@@ -308,10 +308,10 @@ pub struct RequestId(pub u64);
 #[serde(transparent)]
 pub struct RefillCount(pub u32);
 
-/// Keyspaces with equal numbers share partitions: `n` replicas, and the quorum sizes chosen at creation.
+/// Keyspaces with equal classes share partitions: an area, `n` replicas, and the quorum sizes chosen at creation.
 ///
 /// `r` and `w` are 0 if the keyspace uses a majority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicationClass {
     /// Replicas of each key.
     pub n: u8,
@@ -319,9 +319,44 @@ pub struct ReplicationClass {
     pub r: u8,
     /// Acknowledgements that a write waits for; 0 for a majority of the replicas.
     pub w: u8,
+    /// The number of the area; 0 for the default one. The node that creates a keyspace sets it.
+    #[serde(default)]
+    pub area: u8,
+    /// Whether the numbers count over the whole area, as for consistent keyspaces, and not in each region. The node sets it, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_spread: bool,
 }
 
 impl ReplicationClass {
+    const SPREAD: u8 = 0x40;
+
+    /// Creates a class in the default area.
+    #[must_use]
+    pub const fn new(n: u8, r: u8, w: u8) -> Self {
+        Self { n, r, w, area: 0, is_spread: false }
+    }
+
+    /// Returns the bytes that begin a row key. `n`, `r` and `w` are at most 15, so their high bits take the other fields.
+    #[inline]
+    #[must_use]
+    pub const fn to_bytes(self) -> [u8; 3] {
+        [self.n | if self.is_spread { Self::SPREAD } else { 0 }, self.r | (self.area & 0xf0), self.w | (self.area << 4)]
+    }
+
+    /// Reverses `to_bytes`.
+    #[inline]
+    #[must_use]
+    pub const fn from_bytes(bytes: [u8; 3]) -> Self {
+        let [n, r, w] = bytes;
+        Self {
+            n: n & !Self::SPREAD,
+            r: r & 0xf,
+            w: w & 0xf,
+            area: (r & 0xf0) | (w >> 4),
+            is_spread: n & Self::SPREAD != 0,
+        }
+    }
+
     /// Returns whether a write that waits for `w` acknowledgements asks for fewer than this class promises with `n` replicas.
     #[must_use]
     pub const fn is_weak_write(self, w: u8) -> bool {
@@ -329,10 +364,29 @@ impl ReplicationClass {
     }
 }
 
-/// Formats as `n=3 r=majority w=1`.
+/// Orders as row keys do.
+impl Ord for ReplicationClass {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.to_bytes().cmp(&other.to_bytes())
+    }
+}
+
+impl PartialOrd for ReplicationClass {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// Formats as `n=3 r=majority w=1`, after `area=7` and `spread` if they apply.
 impl fmt::Display for ReplicationClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { n, r, w } = self;
+        let Self { n, r, w, area, is_spread } = self;
+        if *area != 0 {
+            write!(f, "area={area} ")?;
+        }
+        if *is_spread {
+            f.write_str("spread ")?;
+        }
         write!(f, "n={n}")?;
         [("r", r), ("w", w)].into_iter().try_for_each(|(name, count)| match count {
             0 => write!(f, " {name}=majority"),
@@ -355,7 +409,8 @@ impl Ord for Partition {
     #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         let number = |&Self { class, index }: &Self| {
-            u64::from(u32::from_be_bytes([0, class.n, class.r, class.w])) << u16::BITS | u64::from(index)
+            let [first, second, third] = class.to_bytes();
+            u64::from(u32::from_be_bytes([0, first, second, third])) << u16::BITS | u64::from(index)
         };
         number(self).cmp(&number(other))
     }
@@ -374,6 +429,15 @@ pub const PARTITIONS_COUNT: u16 = 256;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_area_fits_into_the_bytes_of_a_class() {
+        assert_eq!(ReplicationClass::new(3, 2, 1).to_bytes(), [3, 2, 1]);
+        for area in 0..=u8::MAX {
+            let class = ReplicationClass { area, is_spread: area > 99, ..ReplicationClass::new(15, 15, 1) };
+            assert_eq!(ReplicationClass::from_bytes(class.to_bytes()), class);
+        }
+    }
 
     #[test]
     fn a_session_keeps_its_expiry_day_and_an_incarnation_has_none() {

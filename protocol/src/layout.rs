@@ -1,21 +1,22 @@
 //! Layouts: which nodes hold data.
 //!
-//! Shape: an `Intent` has the zone, weight and state (active or leaving) of every node. A `Layout` is a
+//! Shape: an `Intent` has the areas, and the region, zone, weight and state of every node. A `Layout` is a
 //! published intent with the store that each node had when it was published. Placement is a pure function of
 //! the intent.
 //! Intents and layouts can be joined: for each node the role with the higher revision wins, and the later
 //! store. So every node that knows two layouts computes the same common successor, without an election.
-//! Canonical bytes: version, then nodes in id order, then stores in node order; integers are big-endian,
+//! Canonical bytes: version, then nodes in id order, then stores in node order, then any regions and areas; integers are big-endian,
 //! texts have their length first. The id of a layout is the first 64 bits of their blake3.
 //! Source: docs/design/layouts.md#publishing-a-layout.
 //! Invariants: equal layouts have equal ids on every machine; an id is never taken from the wire; `join` is
 //! commutative, associative and idempotent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Actor, LayoutId, NodeId};
+use crate::region::Area;
 
 /// Whether a node should hold data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -37,37 +38,113 @@ pub struct NodeRole {
     pub state: NodeState,
     /// Number of changes of this role. Placement ignores it.
     pub revision: u32,
+    /// The region; empty if the node names none. Once it is named, it never changes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub region: String,
 }
 
 impl NodeRole {
     /// Returns an active role with the default weight.
     #[must_use]
     pub fn active(zone: impl Into<String>) -> Self {
-        Self { zone: zone.into(), weight: WEIGHT_DEFAULT, state: NodeState::Active, revision: 0 }
+        Self { zone: zone.into(), weight: WEIGHT_DEFAULT, state: NodeState::Active, revision: 0, region: String::new() }
     }
 
     /// Returns whether both roles are equal, ignoring the revision.
     #[must_use]
     pub fn means(&self, other: &Self) -> bool {
-        (&self.zone, self.weight, self.state) == (&other.zone, other.weight, other.state)
+        (&self.zone, self.weight, self.state) == (&other.zone, other.weight, other.state) && self.region == other.region
     }
 
     /// Returns the order in which roles win in a join: by revision, then leaving over active, then weight and
     /// zone.
-    fn rank(&self) -> (u32, NodeState, u32, &str) {
-        (self.revision, self.state, self.weight, &self.zone)
+    fn rank(&self) -> (u32, NodeState, u32, &str, &str) {
+        (self.revision, self.state, self.weight, &self.zone, &self.region)
     }
 }
 
-/// The intended role of every node.
+/// An area in a layout. The greater record wins a join.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct AreaRecord {
+    /// Grows when the area's number is given to a new area.
+    pub generation: u64,
+    /// Number of changes in this generation.
+    pub revision: u32,
+    /// The settings.
+    pub area: Area,
+}
+
+impl AreaRecord {
+    /// Returns the default area of a cluster that is formed in these regions.
+    #[must_use]
+    pub fn first(regions: Vec<String>) -> Self {
+        Self { generation: 0, revision: 0, area: Area::new(Area::DEFAULT, regions) }
+    }
+
+    /// Returns the record with these settings, in the next revision if they are new.
+    #[must_use]
+    pub fn changed_to(&self, area: Area) -> Self {
+        Self { generation: self.generation, revision: self.revision.saturating_add(u32::from(area != self.area)), area }
+    }
+}
+
+/// The intended role of every node, and the regions of every area.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
 pub struct Intent {
     /// The roles by node.
     pub nodes: BTreeMap<NodeId, NodeRole>,
+    /// The areas by number. Without an entry, area 0 consists of the nodes that name no region.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub areas: BTreeMap<u8, AreaRecord>,
 }
 
 impl Intent {
+    /// Creates an intent without areas.
+    #[must_use]
+    pub const fn of(nodes: BTreeMap<NodeId, NodeRole>) -> Self {
+        Self { nodes, areas: BTreeMap::new() }
+    }
+
+    /// Creates the intent of a first layout, whose default area has all regions in alphabetical order.
+    #[must_use]
+    pub fn first(nodes: BTreeMap<NodeId, NodeRole>) -> Self {
+        let regions: BTreeSet<String> = nodes.values().map(|role| role.region.clone()).collect();
+        let mut intent = Self::of(nodes);
+        if regions.iter().any(|region| !region.is_empty()) {
+            intent.areas.insert(0, AreaRecord::first(regions.into_iter().collect()));
+        }
+        intent
+    }
+
+    /// Returns the area with this number.
+    #[must_use]
+    pub fn area(&self, number: u8) -> Option<&Area> {
+        self.areas.get(&number).map(|record| &record.area)
+    }
+
+    /// Returns the number of an area, even if no keyspace uses it any more.
+    #[must_use]
+    pub fn area_named(&self, name: &str) -> Option<u8> {
+        self.areas.iter().find(|(_, record)| record.area.name == name).map(|(number, _)| *number)
+    }
+
+    /// Returns the regions that an area lists; none if there is no such area.
+    #[must_use]
+    pub fn regions_of(&self, number: u8) -> &[String] {
+        static UNNAMED: [String; 1] = [String::new()];
+        match self.area(number) {
+            Some(area) => &area.regions,
+            None if number == 0 => &UNNAMED,
+            None => &[],
+        }
+    }
+
+    /// Returns whether one of the `holders` is in this region.
+    #[must_use]
+    pub fn has_members_in(&self, region: &str) -> bool {
+        self.holders().iter().any(|(_, role)| role.region == region)
+    }
+
     /// Returns the nodes that hold data, in id order: the active ones. If all are leaving, the marks are
     /// ignored.
     #[must_use]
@@ -88,6 +165,11 @@ impl Intent {
             let known = joined.nodes.entry(*node).or_insert_with(|| role.clone());
             if known.rank() < role.rank() {
                 *known = role.clone();
+            }
+        }
+        for (number, record) in &other.areas {
+            if joined.areas.get(number) < Some(record) {
+                joined.areas.insert(*number, record.clone());
             }
         }
         joined
@@ -167,6 +249,17 @@ impl Layout {
         self.members.binary_search(&node).is_ok()
     }
 
+    /// Returns the region of a node that has a role.
+    #[must_use]
+    pub fn region_of(&self, node: NodeId) -> Option<&str> {
+        self.intent.nodes.get(&node).map(|role| role.region.as_str())
+    }
+
+    /// Returns the members in a region, in id order.
+    pub fn members_in(&self, region: &str) -> impl Iterator<Item = NodeId> {
+        self.members.iter().copied().filter(move |node| self.region_of(*node) == Some(region))
+    }
+
     /// Returns the number of members in a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
@@ -191,7 +284,11 @@ impl Layout {
             other.intent.nodes.get(node).is_some_and(|known| role.rank() <= known.rank())
         };
         let has_store = |(node, store)| other.stores.get(node) >= Some(store);
-        self.id == other.id || (self.intent.nodes.iter().all(has_role) && self.stores.iter().all(has_store))
+        let has_area = |(number, record)| other.intent.areas.get(number) >= Some(record);
+        self.id == other.id
+            || (self.intent.nodes.iter().all(has_role)
+                && self.stores.iter().all(has_store)
+                && self.intent.areas.iter().all(has_area))
     }
 }
 
@@ -233,6 +330,11 @@ fn canonical_bytes(intent: &Intent, stores: &BTreeMap<NodeId, StoreMark>) -> Vec
         out.extend(store.generation.to_be_bytes());
         out.extend(store.incarnation.0.to_be_bytes());
     }
+
+    let regions: Vec<&str> = intent.nodes.values().map(|role| role.region.as_str()).collect();
+    if !intent.areas.is_empty() || regions.iter().any(|region| !region.is_empty()) {
+        out.extend_from_slice(&crate::codec::encode(&(regions, &intent.areas)));
+    }
     out
 }
 
@@ -248,7 +350,7 @@ mod tests {
 
     fn layout(zones: [&str; 2], incarnation: u64) -> Layout {
         let nodes = zones.iter().zip(1..).map(|(&zone, id)| (NodeId(id), NodeRole::active(zone))).collect();
-        Layout::new(Intent { nodes }, BTreeMap::from([(NodeId(1), StoreMark::first(Actor(incarnation)))]))
+        Layout::new(Intent::of(nodes), BTreeMap::from([(NodeId(1), StoreMark::first(Actor(incarnation)))]))
     }
 
     #[test]

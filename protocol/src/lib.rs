@@ -33,6 +33,7 @@ pub mod peer;
 pub mod policy;
 pub mod query;
 pub mod quota;
+pub mod region;
 pub mod repair;
 pub mod sorted;
 pub mod time;

@@ -40,6 +40,9 @@ pub struct Member {
     pub condition: MemberCondition,
     /// What it supports.
     pub features: Features,
+    /// Its setting `region`; empty if it has none.
+    #[serde(default)]
+    pub region: String,
 }
 
 /// The state of a member's replicas, as the member reports it. With several stores, the worst one counts.
@@ -104,7 +107,7 @@ impl Member {
     /// Cuts texts and lists to their limits and removes control characters.
     #[must_use]
     pub fn within_limits(mut self) -> Self {
-        for text in [&mut self.name, &mut self.zone, &mut self.version] {
+        for text in [&mut self.name, &mut self.zone, &mut self.region, &mut self.version] {
             cut(text, TEXT_BYTES_MAX);
         }
         for addresses in [&mut self.advertise_peer, &mut self.advertise_client] {
@@ -156,6 +159,7 @@ mod tests {
             presence: Presence::Stays,
             condition: MemberCondition::Working,
             features: Features::OWN,
+            region: String::new(),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::address::Place;
 use crate::backup::{FeedKeys, PeerChanges};
 use crate::causality::Context;
 use crate::client::MemberStatus;
-use crate::client::OfflineTerms;
+use crate::client::{OfflineTerms, QuorumMode};
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
 use crate::healing::RepairReport;
 use crate::id::{
@@ -32,6 +32,7 @@ use crate::layout::StoreMark;
 use crate::member::Member;
 use crate::object::{Digest, Footprint, Operation};
 use crate::quota::{SubtreeBytes, UsageRequest};
+use crate::region::{RegionLink, RegionSync};
 use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
@@ -235,6 +236,21 @@ pub enum ReplicaRequest {
         /// Each is served or refused by itself.
         lists: Vec<ListRequest>,
     },
+    /// Write a delta or a whole object to the receiver's replica set, without validation. The receiver notes the
+    /// pending handoffs of its region. Response: `Relayed`, once the set has its quorum or cannot reach it.
+    #[serde(rename = "L")]
+    Relay {
+        /// The object.
+        place: Place,
+        /// Canonical bytes.
+        delta: Bytes,
+        /// The cause for the receiver's `Apply` requests.
+        cause: ApplyCause,
+        /// Acknowledgements to wait for; `None` for the keyspace's setting.
+        w: Option<u8>,
+        /// Which acknowledgements count.
+        quorum: QuorumMode,
+    },
 }
 
 impl ReplicaRequest {
@@ -248,6 +264,7 @@ impl ReplicaRequest {
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
             | Self::StoreHint { place, .. }
+            | Self::Relay { place, .. }
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => place.keyspace,
@@ -269,6 +286,7 @@ impl ReplicaRequest {
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
             | Self::StoreHint { place, .. }
+            | Self::Relay { place, .. }
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => Some(place),
@@ -280,9 +298,10 @@ impl ReplicaRequest {
     #[must_use]
     pub fn written_bytes(&self) -> Option<usize> {
         match self {
-            Self::Apply { delta, .. } | Self::Validate { delta, .. } | Self::StoreHint { delta, .. } => {
-                Some(delta.len())
-            }
+            Self::Apply { delta, .. }
+            | Self::Validate { delta, .. }
+            | Self::StoreHint { delta, .. }
+            | Self::Relay { delta, .. } => Some(delta.len()),
             Self::Mint { operation, observed, offline, .. } | Self::Bind { operation, observed, offline, .. } => {
                 let removal_bytes = offline.as_ref().map_or(0, |terms| terms.removal.len());
                 Some(operation.bytes_count() + removal_bytes + observed.as_deref().map_or(0, Context::weight))
@@ -312,6 +331,7 @@ impl ReplicaRequest {
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
             | Self::StoreHint { place, .. }
+            | Self::Relay { place, .. }
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => place.partition(class),
@@ -387,6 +407,8 @@ pub enum NodeRequest {
     Indexes(KeyspaceId),
     /// Measure stored bytes, for quotas. Response: `Usage`.
     Usage(Box<UsageRequest>),
+    /// Report on the other regions, and begin this sync if it is new. Response: `Regions`.
+    Regions(Option<RegionSync>),
 }
 
 /// Why a delta is applied. Metrics count each cause separately.
@@ -511,6 +533,10 @@ pub enum PeerResponse {
     Indexes(Vec<(IndexId, IndexProgress)>),
     /// The bytes of each requested subtree in the requested partitions; empty if there were none.
     Usage(Vec<SubtreeBytes>),
+    /// The acknowledgements that a relay has collected. They can be fewer than a quorum.
+    Relayed(Vec<RelayedAck>),
+    /// The receiver's report on each other region.
+    Regions(Vec<RegionLink>),
 }
 
 impl PeerResponse {
@@ -589,6 +615,17 @@ pub struct Applied {
     /// The newest store generation that this replica knows of each other holder of the partition, at the time of the
     /// response. A missing holder still has its first store.
     pub known: Vec<(NodeId, StoreGeneration)>,
+}
+
+/// An acknowledgement that a relay passes on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayedAck {
+    /// The node that has stored the write.
+    pub node: NodeId,
+    /// The primary for which it keeps a hint, if it is a fallback.
+    pub kept_for: Option<NodeId>,
+    /// Its acknowledgement.
+    pub applied: Applied,
 }
 
 /// How far the stores of a process are synced. A later process of the node that has less runs on an outdated copy

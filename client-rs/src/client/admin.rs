@@ -30,7 +30,11 @@ impl Client {
     /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node responded.
     pub async fn create_keyspace(&self, name: &str, spec: KeyspaceSpec) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
-        self.administer(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }), Repeat::CountsAgain).await
+        self.administer(
+            ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: None }),
+            Repeat::CountsAgain,
+        )
+        .await
     }
 
     /// Returns the current settings of a keyspace.

@@ -203,7 +203,7 @@ impl Batch {
         let session = self.client.engine.session(deadline).await?;
         let gets = some.iter().map(|at| {
             let Key { place, options, .. } = &self.items[*at].key;
-            BatchItem::Get(Get { place: place.clone(), r: options.r, min_ctx: options.min_ctx.clone() })
+            BatchItem::Get(Get { place: place.clone(), r: options.r, min_ctx: options.min_ctx.clone(), level: None })
         });
         let gets = gets.collect();
         let responses = self.send_request(&session, gets, Repeat::Reads, deadline).await.response;

@@ -62,7 +62,7 @@ impl Engine {
         self.revive_lost();
         let place = key.place.clone();
         let min_ctx = options.min_ctx.clone();
-        let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx }));
+        let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx, level: None }));
         let session = self.session(deadline).await?;
         let call = Call { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
         let can_fall_back = options.can_fall_back;

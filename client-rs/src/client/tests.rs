@@ -311,7 +311,7 @@ async fn without_a_session_a_write_that_may_be_stored_is_not_repeated() {
     let cluster = FakeCluster::start(3);
     let client = connect_with(&cluster, Client::builder().sessionless()).await;
     let counter = counter(&client).await;
-    cluster.script("a", &[Act::Say(RequestError::Unavailable { replied: 1, needed: 2 })]);
+    cluster.script("a", &[Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None })]);
     counter.add(1).await.unwrap();
     assert_eq!(cluster.log().len(), 2, "the write was not stored, so another node is asked");
     cluster.script("a", &[Act::DropBefore]);

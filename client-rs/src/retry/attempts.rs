@@ -294,7 +294,7 @@ mod tests {
 
     use super::*;
 
-    const UNAVAILABLE: RequestError = RequestError::Unavailable { replied: 1, needed: 2 };
+    const UNAVAILABLE: RequestError = RequestError::Unavailable { replied: 1, needed: 2, region: None };
     const UNKNOWN: RequestError = RequestError::Unknown { acked: 1, needed: 2 };
 
     fn at(ms: u64) -> Instant {

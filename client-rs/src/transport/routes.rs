@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use crate::transport::{Clock, Dial, DialError, Dialing, Greeting, TokenSource, Tokens};
 
-    const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+    const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 
     struct Nobody;
 
@@ -143,6 +143,7 @@ mod tests {
             zone: String::new(),
             weight: 100,
             addresses: vec![(*name).into()],
+            region: String::new(),
         };
         let nodes = names.iter().enumerate().map(node).collect();
         Arc::new(Routes { view: ViewId(1), nodes, preference: vec![preference] })

@@ -25,10 +25,15 @@ fn start() -> Now {
 
 pub(crate) fn keyspace() -> KeyspaceInfo {
     let spec = KeyspaceSpec {
-        class: ReplicationClass { n: 2, r: 0, w: 0 },
+        class: ReplicationClass::new(2, 0, 0),
         ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings))
     };
-    KeyspaceInfo { id: KeyspaceId(1), name: shoal_protocol::address::KeyspaceName::new("app").unwrap(), spec }
+    KeyspaceInfo {
+        id: KeyspaceId(1),
+        name: shoal_protocol::address::KeyspaceName::new("app").unwrap(),
+        spec,
+        area: None,
+    }
 }
 
 fn collection(name: &'static str) -> Collection {

@@ -114,7 +114,7 @@ impl Tab {
     fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
         let Some(subscription) = self.subscription(&collection) else { return };
         let body = BrowserRequest::Data(match subscription.reading.clone() {
-            Some(place) => DataRequest::Get(Get { place, r: None, min_ctx: None }),
+            Some(place) => DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }),
             None => subscription.watching.request(),
         });
         let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);

@@ -107,8 +107,15 @@ impl Rig {
     /// Connects to a node whose time is `wall`.
     fn connect_at(&mut self, wall: WallTime) {
         let session = SessionGrant { actor: Actor::session(20_000, 1), mac: [1; 16], lag_days: 0 };
-        let welcome =
-            Welcome { version: 1, cluster: ClusterId(1), node: NodeId(2), session, wall, features: Features::OWN };
+        let welcome = Welcome {
+            version: 1,
+            cluster: ClusterId(1),
+            node: NodeId(2),
+            session,
+            wall,
+            features: Features::OWN,
+            region: String::new(),
+        };
         self.act(|tab, out| tab.opened(now(), None, out));
         self.say(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome, out));
     }
@@ -404,7 +411,7 @@ fn failed(error: RequestError) -> SubscriptionState {
 fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
     let mut rig = Rig::holding();
     assert_eq!(rig.state(), SubscriptionState::Live);
-    let error = RequestError::Unavailable { replied: 1, needed: 2 };
+    let error = RequestError::Unavailable { replied: 1, needed: 2, region: None };
     rig.respond_with(Err(error.clone()));
     assert_eq!(rig.state(), failed(error));
 

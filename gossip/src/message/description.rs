@@ -59,6 +59,7 @@ impl DescriptionBytes {
             MemberCondition::StoreFailed => 4,
         });
         out.put_u64(member.features.0);
+        put_text(&mut out, &member.region);
         Self { digest: digest(&out), bytes: out.freeze() }
     }
 
@@ -120,6 +121,7 @@ impl Description {
             presence: presence(&mut reader)?,
             condition: condition(&mut reader)?,
             features: Features(reader.u64()?),
+            region: reader.text(TEXT_BYTES_MAX)?.to_owned(),
         };
         // The rest are fields of a later version. They are kept, so that the digest stays valid.
         // Copied, because a slice would keep the whole received message in memory.

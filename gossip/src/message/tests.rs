@@ -61,7 +61,7 @@ prop_compose! {
         let layouts = layouts.into_iter().map(LayoutId).collect();
         Member {
             node: NodeId(7), name, zone, weight, advertise_peer: peers, advertise_client: clients, version, stores,
-            boot_nonce: 9, layouts, presence, condition, features,
+            boot_nonce: 9, layouts, presence, condition, features, region: "eu".into(),
         }
     }
 }

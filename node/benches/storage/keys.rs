@@ -113,5 +113,5 @@ fn row_key(index: usize) -> RowKey {
 const GENERATION_DOTS: u64 = 1 << 40;
 const KEY_BYTES: usize = 16;
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
-const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 2, w: 2 };
+const CLASS: ReplicationClass = ReplicationClass::new(3, 2, 2);
 const SESSION: Actor = Actor::session(30_000, 1);

@@ -479,7 +479,7 @@ fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng
     rng.fill_bytes(&mut seed);
     MetadataConfig {
         node: config.node,
-        role: role(config.zone.clone(), config.weight),
+        role: role(config.region.clone(), config.zone.clone(), config.weight),
         incarnation,
         formation: FormationConfig {
             expect: config.expect,
@@ -493,8 +493,8 @@ fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng
 }
 
 /// Returns the role with which a node enters a layout.
-fn role(zone: String, weight: u32) -> NodeRole {
-    NodeRole { weight, ..NodeRole::active(zone) }
+fn role(region: String, zone: String, weight: u32) -> NodeRole {
+    NodeRole { weight, region, ..NodeRole::active(zone) }
 }
 
 /// The name of the blob for `MetadataEffect::NoteSpreading`.

@@ -48,6 +48,9 @@ pub struct Settings {
     /// This node's name, unique in the cluster and the same at every start.
     #[arg(long)]
     pub name: Option<String>,
+    /// This node's region, if the cluster spans several, such as `eu`. Applies when the node joins, and never changes.
+    #[arg(long)]
+    pub region: Option<String>,
     /// Name of everything that fails together with this node, such as a rack, a room or a provider's zone.
     /// Applies when the node joins; later, use `shoal cluster set` [default: default].
     #[arg(long)]
@@ -232,6 +235,7 @@ impl Settings {
             data_dir: self.data_dir.ok_or(ConfigError::Missing { setting: "data_dir" })?,
             listen,
             name: self.name.ok_or(ConfigError::Missing { setting: "name" })?,
+            region: self.region.unwrap_or_default(),
             zone: self.zone.unwrap_or_else(|| "default".to_owned()),
             weight: self.weight.unwrap_or(WEIGHT_DEFAULT),
             cluster: self.cluster.unwrap_or_else(|| "shoal".to_owned()),
@@ -265,6 +269,8 @@ pub struct ServerConfig {
     /// Address and port to listen on, for UDP and TCP. Port 0 chooses one that is free for both.
     pub listen: SocketAddr,
     pub name: String,
+    /// Empty if the node names no region.
+    pub region: String,
     /// Name of everything that fails together with this node.
     pub zone: String,
     /// The node's share of the data, relative to the other nodes' weights.
@@ -325,6 +331,10 @@ impl ServerConfig {
             if !(1..=NAME_BYTES_MAX).contains(&value.len()) || value.chars().any(char::is_control) {
                 return Err(ConfigError::BadName { setting });
             }
+        }
+
+        if !self.region.is_empty() && shoal_protocol::region::check_name(&self.region).is_err() {
+            return Err(ConfigError::BadRegion);
         }
 
         let advertised = [("advertise_peer", &self.advertise_peer), ("advertise_client", &self.advertise_client)];

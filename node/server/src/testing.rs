@@ -136,6 +136,7 @@ impl Cluster {
             access: AccessConfig::open(),
             limits,
             traces: TraceConfig::default(),
+            region: String::new(),
         };
 
         let mut cluster = Self { nodes: Vec::new(), cuts: BTreeSet::new(), ca_pin: String::new(), template, data };

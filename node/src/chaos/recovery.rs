@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn replicas_agree_only_by_a_recent_exchange_and_if_all_holders_respond() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 0 };
         let view = |node, peer, clean_s| {
             let anti_entropy = vec![ExchangeStatus { partition, peer: NodeId(peer), clean_s, held_s: 9 }];
             let report = Some(RepairReport { anti_entropy, ..RepairReport::default() });

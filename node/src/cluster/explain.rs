@@ -226,7 +226,7 @@ mod tests {
 
         let hint = HintView { holder: NodeId(4), target: NodeId(2), delta: other.encode() };
         let explanation = Explanation {
-            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
             replicas: vec![replica(1, Ok(&whole)), replica(2, Ok(&behind)), replica(3, Err("no response"))],
             hints: vec![hint],
             stores: vec![(NODE, "n1".into())],
@@ -255,7 +255,7 @@ mod tests {
         let mut whole = first.clone();
         whole.merge_into(&write(SESSION, 1, "2", &first));
         let explanation = |whole: &Object| Explanation {
-            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
             replicas: vec![replica(1, Ok(whole)), replica(2, Ok(&first))],
             hints: Vec::new(),
             stores: vec![(NODE, "n1".into())],
@@ -276,7 +276,7 @@ mod tests {
         let mint = Mint { dot: Dot { actor: NODE, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let object = bind(&Operation::Replace { value }, &mint, &Object::default()).unwrap();
         let explanation = Explanation {
-            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
             replicas: vec![replica(1, Ok(&object))],
             hints: Vec::new(),
             stores: Vec::new(),
@@ -289,7 +289,7 @@ mod tests {
     fn a_long_list_of_writes_ends_after_the_first_ones() {
         let context = (0..100).map(|at| Dot { actor: NODE, n: 2 * at + 1 }).collect();
         let explanation = Explanation {
-            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
             replicas: vec![replica(1, Ok(&Object::of_context(context)))],
             hints: Vec::new(),
             stores: vec![(NODE, "n1".into())],

@@ -10,6 +10,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
+use shoal_protocol::region::Level;
 use shoal_server::json::reports::KeyspaceDocument;
 
 use crate::connection::Connect;
@@ -139,7 +140,7 @@ impl CreateArgs {
         let (quorum, ttl_s, ttl_max_s) = (self.quorum.mode(), self.ttl, self.ttl_max);
         let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s };
         KeyspaceSpec {
-            class: ReplicationClass { n: self.n, r: self.r.unwrap_or(MAJORITY), w: self.w.unwrap_or(MAJORITY) },
+            class: ReplicationClass::new(self.n, self.r.unwrap_or(MAJORITY), self.w.unwrap_or(MAJORITY)),
             layout: match self.layout {
                 LayoutArg::Collection => KeyspaceLayout::Collection,
                 LayoutArg::Key => KeyspaceLayout::Key,
@@ -151,6 +152,8 @@ impl CreateArgs {
                 None => KeyspaceKind::Consistent,
             },
             no_dictionary: self.no_dictionary,
+            // TODO(gops): the level and the regions.
+            level: Level::Local,
         }
     }
 }
@@ -162,7 +165,8 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::List => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
         Command::Set(SetArgs { name, quorum, ttl }) => {
-            let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0) };
+            let change =
+                KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0), level: None };
             vec![client.set_keyspace(name.as_str(), change).await?]
         }
         Command::Drop { name, yes } => return drop_keyspace(&client, name.as_str(), yes, out).await,

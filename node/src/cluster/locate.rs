@@ -170,6 +170,7 @@ mod tests {
             zone: String::new(),
             weight: 100,
             addresses: vec![],
+            region: String::new(),
         };
         let routes = Routes {
             view: ViewId(1),

@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn partitions_that_were_never_equal_and_silent_nodes_are_marked() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 2 }, index: 7 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 2), index: 7 };
         let one = |clean_s| ExchangeStatus { partition, peer: NodeId(2), clean_s, held_s: 40 };
         let report = RepairReport { anti_entropy: vec![one(Some(5)), one(None)], ..RepairReport::default() };
         let view = |n, name: &str, report| RepairView { node: NodeId(n), name: name.into(), report };
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn the_status_gives_no_all_clear_while_an_exchange_fails() {
-        let partitions = [7, 9].map(|index| Partition { class: ReplicationClass { n: 3, r: 0, w: 2 }, index }).into();
+        let partitions = [7, 9].map(|index| Partition { class: ReplicationClass::new(3, 0, 2), index }).into();
         let failing = FailingRepair { peer: NodeId(2), partitions, cause: "why".into(), for_s: 180, is_stalled: true };
         let view = |n, name: &str, failing| RepairView {
             node: NodeId(n),

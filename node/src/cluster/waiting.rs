@@ -149,6 +149,7 @@ mod tests {
                     zone: String::new(),
                     weight: 1,
                     addresses: Vec::new(),
+                    region: String::new(),
                 },
                 liveness: Liveness::Alive,
                 linked: true,

@@ -146,7 +146,7 @@ mod tests {
             n in 1u8..=15
         ) {
             let place = Place { keyspace: KeyspaceId(keyspace), collection: collection.into(), key: key.into() };
-            let partition = Partition { class: ReplicationClass { n, r: 2, w: 2 }, index };
+            let partition = Partition { class: ReplicationClass::new(n, 2, 2), index };
             let at = hint_partition(partition);
             let group = |target| HintGroup { target: NodeId(target), partition: at };
             let row = HintKey { target: NodeId(target), place: &place }.row_key(at);

@@ -80,7 +80,7 @@ pub(crate) mod tests {
 
     pub(crate) fn row_key(name: &'static str) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: name.into() };
-        RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+        RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place)
     }
 
     fn delta(n: u64) -> Object {

@@ -1,6 +1,6 @@
 //! Row keys: the place of an object as bytes. Rows, WAL and memtables sort by them.
 //!
-//! Shape: replication class (n, r, w: 1 byte each), partition index (2, big-endian), keyspace id (8, big-endian), the
+//! Shape: replication class (3 bytes), partition index (2, big-endian), keyspace id (8, big-endian), the
 //! collection with 0x00 written as 0x00 0xff and closed by 0x00 0x00, then the key as it is.
 //! Invariant: byte order of row keys = (partition, keyspace id, collection, key) order, so a partition, a
 //! keyspace in it and a collection in that are each one contiguous range. Source: docs/design/storage.md#rows.
@@ -212,13 +212,14 @@ pub(crate) fn partition_bounds(partition: Partition) -> (Bound<RowKey>, Bound<Ro
 /// Returns the common prefix of all keys of `partition` in the rows file.
 pub(crate) fn encode_partition(partition: Partition) -> [u8; PARTITION_BYTES] {
     let [high, low] = partition.index.to_be_bytes();
-    [partition.class.n, partition.class.r, partition.class.w, high, low]
+    let [first, second, third] = partition.class.to_bytes();
+    [first, second, third, high, low]
 }
 
 /// Returns the partition with this prefix.
 pub(crate) fn decode_partition(bytes: [u8; PARTITION_BYTES]) -> Partition {
-    let [n, r, w, high, low] = bytes;
-    Partition { class: ReplicationClass { n, r, w }, index: u16::from_be_bytes([high, low]) }
+    let [class @ .., high, low] = bytes;
+    Partition { class: ReplicationClass::from_bytes(class), index: u16::from_be_bytes([high, low]) }
 }
 
 /// Splits a key of the rows file into its partition and the rest.
@@ -297,7 +298,7 @@ mod tests {
     use super::*;
 
     fn partition(index: u16) -> Partition {
-        Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
+        Partition { class: ReplicationClass::new(3, 0, 0), index }
     }
 
     fn keys() -> impl Strategy<Value = (Partition, Place)> {

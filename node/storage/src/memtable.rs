@@ -336,7 +336,7 @@ mod tests {
 
     pub(super) fn key(number: u64) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: number.to_string().into() };
-        RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+        RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place)
     }
 
     fn delta(n: u64) -> Object {

@@ -211,6 +211,46 @@ pub enum Rule {
     EachPartitionHasQuorum,
     /// The matches that one replica finds in a range count only if the others have the same digest of it.
     RangesAreCompared,
+    /// A `local` quorum counts only the replicas of one region.
+    OwnSetCounts,
+    /// A layout that lacks the coordinator's region still needs a quorum.
+    LayoutsWithoutOwnRegionCount,
+    /// A coordinator outside of an area uses its first region, not the nearest.
+    OutsidersUseFirstRegion,
+    /// `global` includes the coordinator's replica set.
+    GlobalHasOwnSet,
+    /// A fallback is in the region of its primary.
+    FallbacksStayInRegion,
+    /// A read asks other regions for the events of `min_ctx` that its own lacks.
+    ContextsCrossRegions,
+    /// A relayed write under an index of merged values ends with a read that repairs its replica set.
+    RelaysEndWithRepair,
+    /// A node outside of a confined area refuses requests for its data.
+    OutsidersRefuseConfined,
+    /// When an area changes, a new region pulls from every old one.
+    PullsFromAllRegions,
+    /// When an area changes, the regions that stay pull, too.
+    StayingRegionsPull,
+    /// When an area changes, S holders of every new region are synced.
+    AllRegionsSync,
+    /// A change of nodes needs no fences in the replica sets of other regions.
+    OnlyMovingSetsFence,
+    /// A wiped store pulls from P holders of its own region.
+    CatchesUpInRegion,
+    /// A region that has lost most copies pulls from other regions before it serves reads.
+    RefillsFromAfar,
+    /// It pulls from every other region.
+    RefillsFromAllRegions,
+    /// It also pulls what its own holders have left.
+    RefillsWithRemains,
+    /// A store settles a day with the holders of all regions.
+    SettlesAcrossRegions,
+    /// A majority of a node's region is enough to confirm its data directory.
+    RegionConfirmsAlone,
+    /// Only members of that region count for this majority.
+    OwnRegionConfirms,
+    /// A node that drains or leaves passes its hints only to nodes of their area.
+    HintsStayInArea,
 }
 
 impl Rule {
@@ -244,6 +284,30 @@ impl Rule {
         Self::EarlierWritesAreRepaired,
         Self::DifferingSummariesAreRead,
         Self::IndexesAreBuilt,
+    ];
+
+    /// The rules of regions.
+    pub const REGIONS: [Self; 20] = [
+        Self::OwnSetCounts,
+        Self::LayoutsWithoutOwnRegionCount,
+        Self::OutsidersUseFirstRegion,
+        Self::GlobalHasOwnSet,
+        Self::FallbacksStayInRegion,
+        Self::ContextsCrossRegions,
+        Self::RelaysEndWithRepair,
+        Self::OutsidersRefuseConfined,
+        Self::PullsFromAllRegions,
+        Self::StayingRegionsPull,
+        Self::AllRegionsSync,
+        Self::OnlyMovingSetsFence,
+        Self::CatchesUpInRegion,
+        Self::RefillsFromAfar,
+        Self::RefillsFromAllRegions,
+        Self::RefillsWithRemains,
+        Self::SettlesAcrossRegions,
+        Self::RegionConfirmsAlone,
+        Self::OwnRegionConfirms,
+        Self::HintsStayInArea,
     ];
 
     /// The rules of tombstone GC.

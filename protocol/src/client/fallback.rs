@@ -92,7 +92,7 @@ mod tests {
         for (operation, has_context) in [(Operation::Delete, true), (ADD, false)] {
             let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "k".into() };
             let context = Some(EncodedContext("seen".into()));
-            let operate = Operate { place, operation, context, w: None, quorum: None };
+            let operate = Operate { place, operation, context, w: None, quorum: None, level: None };
             assert_eq!(operate.into_fallback().context.is_some(), has_context);
         }
     }

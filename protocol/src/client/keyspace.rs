@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::{KeyspaceLayout, QuorumMode};
 use crate::id::ReplicationClass;
 use crate::object::Conflict;
+use crate::region::Level;
 
-/// The settings of a keyspace. Only `quorum` and `ttl_s` can be changed later.
+/// The settings of a keyspace. Only `level`, `quorum` and `ttl_s` can be changed later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceSpec {
     /// Replicas and quorums. A consistent keyspace needs majorities.
@@ -21,6 +22,9 @@ pub struct KeyspaceSpec {
     /// Whether nodes compress the values without trained dictionaries, which keep fragments of deleted values on their
     /// disks. Small values then take more space.
     pub no_dictionary: bool,
+    /// The level of requests that name none. A consistent keyspace has no levels, and leaves this `Local`.
+    #[serde(default, skip_serializing_if = "Level::is_local")]
+    pub level: Level,
 }
 
 /// How the replicas of a keyspace agree, with the settings that this allows.
@@ -46,7 +50,7 @@ impl KeyspaceSpec {
     /// Returns the settings for three replicas and majority quorums.
     #[must_use]
     pub const fn new(layout: KeyspaceLayout, kind: KeyspaceKind) -> Self {
-        Self { class: ReplicationClass { n: 3, r: 0, w: 0 }, layout, kind, no_dictionary: false }
+        Self { class: ReplicationClass::new(3, 0, 0), layout, kind, no_dictionary: false, level: Level::Local }
     }
 
     /// Returns the settings with this quorum mode and default lifetime; `None` if the kind does not allow them.

@@ -12,6 +12,7 @@ use crate::cluster::LayoutChange;
 use crate::conditional::Proposal;
 use crate::healing::RateOverride;
 use crate::id::{CredentialId, NodeId, ReplicationClass};
+use crate::region::Area;
 use crate::watch::Watch;
 
 /// A request of a client.
@@ -113,6 +114,10 @@ pub enum KeyspaceRequest {
         name: KeyspaceName,
         /// Its settings.
         spec: KeyspaceSpec,
+        /// Where it is stored; `None` for the default area. If another keyspace uses an area of this name, both share it,
+        /// and `regions` may be empty. Otherwise the area is created.
+        #[serde(default)]
+        area: Option<Area>,
     },
     /// Look a keyspace up by name. Response: `Keyspace`.
     Show {
@@ -188,6 +193,10 @@ pub enum ClusterRequest {
     /// majority has stored it.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     RecordBackup(crate::time::WallTime),
+    /// Return every node's report on the other regions. With a `RegionSync`, repeat the request until all nodes report
+    /// that nothing is unsynced. Response: `Regions`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Regions(Option<crate::region::RegionSync>),
 }
 
 /// A request about credentials.

@@ -16,6 +16,7 @@ use super::Row;
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::query::Query;
+use crate::region::Level;
 use crate::time::Day;
 
 /// Asks for a page of rows, ordered by the bytes of their collections and then of their keys.
@@ -43,6 +44,9 @@ pub struct Scan {
     /// Only keys less than this one, in either order.
     #[serde(default)]
     pub to: Option<Bytes>,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 impl Scan {
@@ -61,6 +65,7 @@ impl Scan {
             r: None,
             from: None,
             to: None,
+            level: None,
         }
     }
 

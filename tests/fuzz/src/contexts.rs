@@ -82,7 +82,7 @@ fn scan_cursor(bytes: &[u8], order: Option<&str>) -> Option<Bytes> {
         class: CLASS,
         ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Lww))
     };
-    let info = KeyspaceInfo { id: PLACE.keyspace, name: KeyspaceName::new("app").ok()?, spec };
+    let info = KeyspaceInfo { id: PLACE.keyspace, name: KeyspaceName::new("app").ok()?, spec, area: None };
     rewrite_scan_cursor(bytes, info, Query { order: order.and_then(|path| path.parse().ok()), ..Query::default() })
 }
 

@@ -51,7 +51,7 @@ fn joined(parts: &[impl AsRef<[u8]>]) -> Vec<u8> {
 
 const SEPARATOR: &[u8] = b"\n--\n";
 const NOW: WallTime = WallTime(1_800_000_000_000);
-const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 2, w: 2 };
+const CLASS: ReplicationClass = ReplicationClass::new(3, 2, 2);
 static PLACE: Place =
     Place { keyspace: KeyspaceId(1), collection: Bytes::from_static(b"c"), key: Bytes::from_static(b"k") };
 

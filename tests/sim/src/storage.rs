@@ -55,7 +55,7 @@ pub fn options() -> OpenOptions {
 }
 
 pub const fn partition() -> Partition {
-    Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 9 }
+    Partition { class: ReplicationClass::new(3, 0, 0), index: 9 }
 }
 
 /// Twelve keys in two keyspaces, the first of which has two collections.

@@ -73,7 +73,7 @@ struct FakeNode {
     round_trip: Duration,
 }
 
-pub(crate) const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+pub(crate) const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 
 impl FakeCluster {
     /// Starts nodes `a`, `b`, ... with the keyspaces `app` (siblings, collections) and `cache` (lww, keys).
@@ -89,6 +89,7 @@ impl FakeCluster {
             id: KeyspaceId(id),
             name: KeyspaceName::new(name).unwrap(),
             spec: KeyspaceSpec { class: CLASS, ..KeyspaceSpec::new(layout, KeyspaceKind::merging(conflict)) },
+            area: None,
         };
 
         Self(Arc::new(Mutex::new(World {
@@ -238,7 +239,15 @@ impl FakeCluster {
             }
         };
         let node = world.nodes[name].id;
-        Ok(Welcome { version: 1, cluster: ClusterId(1), node, session, wall: WallTime(0), features: Features::OWN })
+        Ok(Welcome {
+            version: 1,
+            cluster: ClusterId(1),
+            node,
+            session,
+            wall: WallTime(0),
+            features: Features::OWN,
+            region: String::new(),
+        })
     }
 
     fn refuse_first(
@@ -359,6 +368,7 @@ impl World {
             zone: String::new(),
             weight: 100,
             addresses: vec![name.clone()],
+            region: String::new(),
         };
         let nodes = self.nodes.iter().map(endpoint).collect();
         let preference = vec![self.holders.clone(); usize::from(PARTITIONS_COUNT)];

@@ -11,7 +11,7 @@ async fn a_watch_that_no_node_can_serve_says_why_and_goes_on() {
     let mut watch = collection.watch(WatchFrom::Now).await.unwrap();
     counter(&client).await.add(1).await.unwrap();
 
-    cluster.script("a", &vec![Act::Say(RequestError::Unavailable { replied: 1, needed: 2 }); 30]);
+    cluster.script("a", &vec![Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None }); 30]);
     let mut codes = Vec::new();
     while let Err(error) = watch.next().await.unwrap() {
         codes.push(error.code());

@@ -4,7 +4,7 @@ use shoal_protocol::client::{BatchItem, ClientRequest};
 
 use super::*;
 
-const UNAVAILABLE: RequestError = RequestError::Unavailable { replied: 1, needed: 2 };
+const UNAVAILABLE: RequestError = RequestError::Unavailable { replied: 1, needed: 2, region: None };
 
 /// Returns the `r` of each read so far.
 fn reads(cluster: &FakeCluster) -> Vec<Option<u8>> {

@@ -86,6 +86,7 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
         session,
         wall: WallTime(0),
         features: Features::OWN,
+        region: String::new(),
     };
 
     let stream =

@@ -306,7 +306,7 @@ fn writes_to_an_unavailable_collection_wait_and_let_others_pass() {
         browser.write(&Place { key: key.to_string().into(), ..place("cut off", "") }, add(1));
     }
     for _ in 0..32 {
-        fail(&mut server, &mut browser, false, RequestError::Unavailable { replied: 1, needed: 2 });
+        fail(&mut server, &mut browser, false, RequestError::Unavailable { replied: 1, needed: 2, region: None });
     }
     write(&mut browser, vote("a"));
     browser.settle_store();

@@ -131,7 +131,7 @@ impl Server {
 
     /// Binds an operation under the server's own actor.
     fn mint(&self, wall: WallTime, operate: &OperateOnCopy) -> Object {
-        let OperateOnCopy { place, operation, seen, contexts, offline } = operate;
+        let OperateOnCopy { place, operation, seen, contexts, offline, .. } = operate;
         let (whole, actor) = (self.object(place), Actor::incarnation(7));
         let proven = self.open(place, contexts);
         let seen = seen.as_ref().map(|seen| Context::decode(seen).unwrap());

@@ -11,6 +11,7 @@
 //! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: at most one `Persist` is open; the durable state only grows.
 
+mod areas;
 mod bases;
 mod changes;
 mod checkpoint;
@@ -48,7 +49,7 @@ use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
-use shoal_protocol::layout::{Layout, NodeRole};
+use shoal_protocol::layout::{Intent, Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
 
@@ -172,7 +173,7 @@ impl ClusterMetadata {
                 let me = self.node;
                 self.attest(|state, store| is_partial && state.losses.partial.insert(store));
                 self.attest(|state, _| {
-                    may_vote && state.may_publish() && state.publish(BTreeMap::new(), |node| node == me)
+                    may_vote && state.may_publish() && state.publish(&Intent::default(), |node| node == me)
                 });
             }
             MetadataInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
@@ -235,6 +236,12 @@ impl ClusterMetadata {
     #[must_use]
     pub fn target(&self) -> Option<&Layout> {
         self.copies.active.first()
+    }
+
+    /// Returns this node's region; empty if it has none. Its setting counts only until it has a role.
+    #[must_use]
+    pub fn region(&self) -> &str {
+        self.target().and_then(|target| target.region_of(self.node)).unwrap_or(&self.joining.role.region)
     }
 
     /// Returns the newest known store of this node, or `None` if that is not the store of this process.

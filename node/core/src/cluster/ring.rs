@@ -2,8 +2,8 @@
 //!
 //! Everything here is a pure function of a layout: the preference lists, the quorum numbers of a replication class, and
 //! what must move from one layout to the next. There are no messages, no time and no randomness.
-//! Shape: `Ring::new(layout)`, then `placement`, `preference`, `numbers`. Placement tables are computed at
-//! first use and cached by number of replicas (at most `REPLICAS_MAX` tables). `Rings` has the rings of all
+//! Shape: `Ring::new(layout)`, then `preference` for all holders, or `sets` for quorums. Placement tables are computed at
+//! first use and cached by list of regions and number of replicas. `Rings` has the rings of all
 //! active layouts, the target's first. `RebalancingStep` is the rebalancing from an older layout to the target.
 //! Source: docs/design/layouts.md#placement.
 //! Invariants: every node computes the same map from the same intent; if a node joins and leaves again, the
@@ -14,25 +14,32 @@ mod numbers;
 mod placement;
 mod rebalancing;
 mod rendezvous;
+mod replica_sets;
 mod rings;
 mod shares;
 
-use std::sync::OnceLock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use shoal_protocol::id::{PARTITIONS_COUNT, Partition, ReplicationClass};
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 
 pub use numbers::{Numbers, REPLICAS_MAX};
 pub use placement::{Placement, PreferenceList};
 pub use rebalancing::{Evidence, RebalancingStep};
+pub use replica_sets::ReplicaSet;
 pub use rings::Rings;
 pub use shoal_protocol::layout::{Intent, Layout, NodeRole, NodeState};
+
+use self::replica_sets::AreaRing;
 
 /// One layout and the placement computed from it.
 #[derive(Clone, Debug)]
 pub struct Ring {
     layout: Layout,
-    /// Cached placements, by number of replicas.
-    tables: [OnceLock<Placement>; REPLICAS_MAX as usize + 1],
+    /// By number. Areas with equal regions share their tables.
+    areas: BTreeMap<u8, Arc<AreaRing>>,
+    /// For a number that no area has, as in the class of a keyspace that is being created.
+    no_area: Arc<AreaRing>,
     /// Returned for a partition index that does not exist.
     no_nodes: PreferenceList,
 }
@@ -40,7 +47,60 @@ pub struct Ring {
 impl Ring {
     #[must_use]
     pub fn new(layout: Layout) -> Self {
-        Self { layout, tables: Default::default(), no_nodes: PreferenceList::default() }
+        let intent = layout.intent();
+        let (mut areas, mut shared) = (BTreeMap::new(), BTreeMap::new());
+        for number in intent.areas.keys().copied().chain([0]) {
+            let regions = intent.regions_of(number);
+            let ring = shared.entry(regions.to_vec()).or_insert_with(|| Arc::new(AreaRing::new(intent, regions)));
+            areas.insert(number, Arc::clone(ring));
+        }
+        let no_area = Arc::new(AreaRing::new(intent, &[]));
+        Self { layout, areas, no_area, no_nodes: PreferenceList::default() }
+    }
+
+    /// Takes the target's placement for the areas that are newer than this layout. No write depends on this layout
+    /// there, so it needs no quorum of its own, and nothing moves.
+    fn adopt_new_areas(&mut self, target: &Self) {
+        for (number, record) in &target.layout.intent().areas {
+            if self.layout.intent().areas.get(number).map_or(0, |own| own.generation) < record.generation {
+                self.areas.insert(*number, Arc::clone(&target.areas[number]));
+            }
+        }
+    }
+
+    fn area(&self, class: ReplicationClass) -> &AreaRing {
+        self.areas.get(&class.area).unwrap_or(&self.no_area)
+    }
+
+    /// Returns whether the area of a class is newer than this layout. Its holders need not be members here.
+    #[must_use]
+    pub fn predates(&self, class: ReplicationClass, target: &Self) -> bool {
+        let generation = |ring: &Self| ring.layout.intent().areas.get(&class.area).map_or(0, |one| one.generation);
+        generation(self) < generation(target)
+    }
+
+    /// Returns the regions of a class that have members, in the order of its area.
+    pub fn regions(&self, class: ReplicationClass) -> impl Iterator<Item = &str> {
+        self.area(class).regions()
+    }
+
+    /// Returns the replica sets of a partition, in the order of its area. There is at least one.
+    pub fn sets(&self, partition: Partition) -> impl ExactSizeIterator<Item = ReplicaSet<'_>> + Clone {
+        self.area(partition.class).sets(partition.class, partition.index)
+    }
+
+    /// Returns the set in which a coordinator in `region` counts: that of its region, or else the first one.
+    #[must_use]
+    pub fn own_set(&self, partition: Partition, region: &str) -> ReplicaSet<'_> {
+        let mut sets = self.sets(partition);
+        let first = sets.next().expect("there is at least one set");
+        sets.find(|set| set.region == region).unwrap_or(first)
+    }
+
+    /// Returns the set in which a node is an owner.
+    #[must_use]
+    pub fn set_of(&self, partition: Partition, node: NodeId) -> Option<ReplicaSet<'_>> {
+        self.sets(partition).find(|set| set.primaries.contains(&node))
     }
 
     #[must_use]
@@ -48,22 +108,21 @@ impl Ring {
         &self.layout
     }
 
-    /// Returns the quorum numbers of a replication class in this layout.
+    /// Returns the quorum numbers of the first replica set.
+    // TODO(gmove): delete this once all callers use `ReplicaSet::numbers`.
     #[must_use]
     pub fn numbers(&self, class: ReplicationClass) -> Numbers {
-        Numbers::of(class, self.layout.members().len())
+        self.own_set(Partition { class, index: 0 }, "").numbers
     }
 
     /// Returns the preference lists of all partitions of a replication class. Replication classes that differ only in
     /// quorums share them. A replication class with more than `REPLICAS_MAX` replicas, which no keyspace can have, gets
     /// that many.
     pub fn placement(&self, class: ReplicationClass) -> &Placement {
-        let class = ReplicationClass { n: class.n.min(REPLICAS_MAX), ..class };
-        let compute = || Placement::compute(self.layout.intent(), class, PARTITIONS_COUNT);
-        self.tables[usize::from(class.n)].get_or_init(compute)
+        self.area(class).placement(class)
     }
 
-    /// Returns the preference list of a partition; an empty one if the index does not exist.
+    /// Returns the preference list of a partition, with the nodes of all its sets; an empty one if the index does not exist.
     pub fn preference(&self, partition: Partition) -> &PreferenceList {
         self.placement(partition.class).preference(partition.index).unwrap_or(&self.no_nodes)
     }

@@ -82,11 +82,11 @@ impl Scene {
             class: CLASS,
             ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings))
         };
-        let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
+        let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec, area: None };
 
         Self {
             coordinator: Coordinator::new(0, Budget::new(256 << 20), Limits::default()),
-            rings: Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
+            rings: Rings::new(&[Layout::new(Intent::of(nodes), stores)], None).unwrap(),
             alive: (1..=3).map(NodeId).collect(),
             suspects: BTreeSet::new(),
             far: BTreeMap::new(),
@@ -131,6 +131,7 @@ impl Scene {
             quotas: &self.quotas,
             context_keys: &self.keys,
             digest_key: &self.digest_key,
+            region: "",
         };
 
         let mut out = Vec::new();
@@ -222,6 +223,7 @@ fn bound(delta: Bytes) -> client::Write {
         is_restore: false,
         must_win: false,
         has_read: false,
+        level: None,
     }
 }
 
@@ -230,7 +232,7 @@ fn write(w: Option<u8>) -> BatchItem {
 }
 
 fn get(r: Option<u8>) -> BatchItem {
-    BatchItem::Get(Get { place: place(), r, min_ctx: None })
+    BatchItem::Get(Get { place: place(), r, min_ctx: None, level: None })
 }
 
 fn applied() -> PeerResponse {
@@ -248,7 +250,7 @@ fn store_generation(generation: u64) -> StoreGeneration {
     StoreGeneration { generation, incarnation: Actor::incarnation(1), refill: RefillCount::default() }
 }
 
-const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 const SESSION: Actor = Actor::session(20_000, 1);
 
 #[test]
@@ -293,8 +295,9 @@ fn large_contexts_are_refused_before_they_are_decoded() {
         seen,
         contexts: Vec::new(),
         offline: None,
+        level: None,
     };
-    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(large)) };
+    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(large)), level: None };
     for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
         let mut scene = Scene::new();
         scene.start(request);
@@ -312,6 +315,7 @@ fn a_mint_is_never_tried_at_a_second_replica() {
         context: None,
         w: None,
         quorum: None,
+        level: None,
     }));
     scene.down(1);
     insta::assert_snapshot!(scene.trace);

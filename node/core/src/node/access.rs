@@ -97,12 +97,14 @@ impl Principal {
                 ClusterRequest::MemberViews
                 | ClusterRequest::Layouts
                 | ClusterRequest::WeighLayouts
+                | ClusterRequest::Regions(None)
                 | ClusterRequest::RecordBackup(_)
                 | ClusterRequest::Quotas(QuotaRequest::List)
                 | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
                 ClusterRequest::ChangeLayout(_)
                 | ClusterRequest::Drain { .. }
                 | ClusterRequest::SetRepairRate(_)
+                | ClusterRequest::Regions(Some(_))
                 | ClusterRequest::Quotas(QuotaRequest::Set { .. }) => rights.check_everywhere(Right::Admin),
                 // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
                 ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),

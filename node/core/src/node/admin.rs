@@ -25,7 +25,7 @@ impl Node {
     ) {
         let Call { rights, deadline, request, .. } = call;
         let command = match request {
-            KeyspaceRequest::Create { name, spec } => KeyspaceCommand::Create { name, spec },
+            KeyspaceRequest::Create { name, spec, area } => KeyspaceCommand::Create { name, spec, area },
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
             KeyspaceRequest::Show { name } => return clients::respond(tag, self.show_keyspace(name), out),
@@ -63,6 +63,11 @@ impl Node {
                 Ok(IntentCommand::AcceptLoss(self.operator_view().unaccepted_losses().into_values().collect()))
             }
             LayoutChange::Commit => Ok(IntentCommand::Commit),
+            LayoutChange::SetArea(area) => Ok(IntentCommand::SetArea(area)),
+            LayoutChange::NameRegion(region) => Ok(IntentCommand::NameRegion(region)),
+            LayoutChange::RemoveRegion { region, accept_data_loss } => {
+                self.operator_view().region_removal(region, accept_data_loss)
+            }
             LayoutChange::Remove { node, accept_data_loss } => self.operator_view().removal(node, accept_data_loss),
         };
         match command {
@@ -88,6 +93,10 @@ impl Node {
             IntentCommand::Set { .. }
             | IntentCommand::Remove(_)
             | IntentCommand::Commit
+            | IntentCommand::SetArea(_)
+            | IntentCommand::NameRegion(_)
+            | IntentCommand::RemoveRegion(_)
+            | IntentCommand::GiveUpRegion(_)
             | IntentCommand::Index(_)
             | IntentCommand::GiveUp { .. }
             | IntentCommand::AcceptLoss(_) => |node| ClientResponse::Layouts(node.layouts_report()),

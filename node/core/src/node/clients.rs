@@ -61,6 +61,7 @@ impl Node {
             session,
             wall: now.wall,
             features: Features::OWN,
+            region: self.cluster.metadata.region().to_owned(),
         })
     }
 
@@ -167,6 +168,8 @@ impl Node {
                 Ok((topic, reservation)) => self.gather(now, about(topic, Some(reservation)), out),
                 Err(error) => respond(tag, Err(error), out),
             },
+            // TODO(grepair): gather the reports.
+            ClusterRequest::Regions(_) => respond(tag, Err(RequestError::Unsupported), out),
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
             ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),

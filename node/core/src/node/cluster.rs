@@ -119,6 +119,7 @@ impl ClusterState {
             quotas: &self.quotas,
             context_keys: &keys.contexts,
             digest_key: &keys.digest,
+            region: self.metadata.region(),
         })
     }
 

@@ -61,7 +61,9 @@ const fn interval_of(request: &ClientRequest) -> Option<Duration> {
         Some(WEIGHING_INTERVAL)
     } else if matches!(
         request,
-        ClientRequest::Cluster(Layouts | MemberViews | Repair | ClusterRequest::Quotas(QuotaRequest::List))
+        ClientRequest::Cluster(
+            Layouts | MemberViews | Repair | ClusterRequest::Regions(_) | ClusterRequest::Quotas(QuotaRequest::List)
+        )
     ) {
         Some(REPORT_INTERVAL)
     } else {

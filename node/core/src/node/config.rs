@@ -16,6 +16,8 @@ pub struct NodeConfig {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub name: String,
+    /// Empty if the node names no region.
+    pub region: String,
     pub zone: String,
     /// The node's share of the data when it enters a layout, relative to other nodes.
     pub weight: u32,
@@ -88,6 +90,7 @@ impl NodeConfig {
             presence: Presence::Stays,
             condition: MemberCondition::Incomplete,
             features: Features::OWN,
+            region: self.region.clone(),
         }
     }
 }

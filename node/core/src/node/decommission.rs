@@ -161,7 +161,8 @@ mod tests {
             assert_eq!((status.members[0].presence, status.serving.is_err()), (presence, true));
             rig.peer_request(PeerRequest::Replica(store_hint));
             assert_eq!(rig.refusals, [Refusal::NotReplica]);
-            let refused = rig.request(ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None })));
+            let refused =
+                rig.request(ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })));
             assert!(matches!(refused, Err(RequestError::NotServing { .. })), "{refused:?}");
         }
     }

@@ -164,7 +164,7 @@ mod tests {
     fn only_an_admin_creates_indexes_and_a_client_sees_those_that_it_may_read() {
         let (mut rig, name) = (Rig::start(2), KeyspaceName::new("app").unwrap());
         let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..spec() };
-        rig.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec })).unwrap();
+        rig.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None })).unwrap();
         let mut listed = |grant: &str, request| {
             let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
             let request = ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: name.clone(), request });

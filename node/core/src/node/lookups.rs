@@ -232,7 +232,7 @@ impl Node {
                     Err(error) => clients::respond(lookup.tag, Err(error), out),
                 }
             } else if (is_settled && is_over) || lookup.call.deadline <= now.instant {
-                clients::respond(lookup.tag, Err(RequestError::Unavailable { replied, needed }), out);
+                clients::respond(lookup.tag, Err(RequestError::Unavailable { replied, needed, region: None }), out);
             } else {
                 look_at = look_at.min(lookup.call.deadline);
                 self.lookups.open.push(lookup);
@@ -242,7 +242,7 @@ impl Node {
         // Requests can also expire while they wait for the next round.
         for lookup in self.lookups.next.extract_if(.., |lookup| lookup.call.deadline <= now.instant) {
             let ResponseCount { needed, .. } = if lookup.is_for_name() { for_name } else { for_id };
-            clients::respond(lookup.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
+            clients::respond(lookup.tag, Err(RequestError::Unavailable { replied: 0, needed, region: None }), out);
         }
 
         if let Some(round) = &mut self.lookups.round {

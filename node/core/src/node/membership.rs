@@ -193,7 +193,7 @@ impl Node {
     fn notify_metadata_of(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         let Some(incarnation) = member.incarnation() else { return };
-        let role = role(member.zone.clone(), member.weight);
+        let role = role(member.region.clone(), member.zone.clone(), member.weight);
         self.notify_metadata(now, MetadataInput::PeerUp { node, role, incarnation }, out);
     }
 }

@@ -188,6 +188,8 @@ impl Node {
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
             NodeRequest::Usage(request) => return self.serve_usage(now.instant, Some(peer), &request, out),
+            // TODO(grepair): report the lag, and begin the sync.
+            NodeRequest::Regions(_) => PeerResponse::Refused(Refusal::Malformed),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report(now.instant)
@@ -311,7 +313,8 @@ mod tests {
         let place = place_in(original.keyspace(), 0, 1);
         let position = |rig: &Rig| rig.node.cells.get(CellId::HOME).store().synced();
         let copied = position(&original);
-        let operate = Operate { place, operation: Operation::Enable, context: None, w: None, quorum: None };
+        let operate =
+            Operate { place, operation: Operation::Enable, context: None, w: None, quorum: None, level: None };
         original.request(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
 
         let is_confirmed = |held| {

@@ -162,6 +162,7 @@ fn view_of<'a>(
             cluster: config.cluster,
             node: config.node,
             name: &config.name,
+            region: &config.region,
             zone: &config.zone,
             weight: config.weight,
             advertise_client: &config.advertise_client,

@@ -167,7 +167,7 @@ impl Rig {
     }
 
     fn create(&mut self, name: KeyspaceName, spec: KeyspaceSpec) -> KeyspaceId {
-        match self.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec })) {
+        match self.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: None })) {
             Ok(ClientResponse::Keyspace(info)) => info.id,
             other => panic!("{other:?}"),
         }
@@ -237,7 +237,8 @@ pub(super) fn config() -> NodeConfig {
         data_dir: String::new(),
         has_set_aside: false,
         limits: NodeLimits::default(),
+        region: String::new(),
     }
 }
 
-pub(super) const CLASS: ReplicationClass = ReplicationClass { n: 1, r: 0, w: 0 };
+pub(super) const CLASS: ReplicationClass = ReplicationClass::new(1, 0, 0);

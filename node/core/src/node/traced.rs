@@ -59,6 +59,7 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Bind { .. } => "bind",
         ReplicaRequest::Propose(_) => "propose",
         ReplicaRequest::Vote { .. } => "vote",
+        ReplicaRequest::Relay { .. } => "relay",
         ReplicaRequest::Watch(_) => "watch",
         ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. } => "repair",
     }

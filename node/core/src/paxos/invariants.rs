@@ -59,7 +59,7 @@ pub(super) mod tests {
             clock_step_ms: None,
             calendar: Calendar::default(),
             me: NodeId(4),
-            rings: &Rings::new(&[Layout::new(Intent { nodes }, BTreeMap::new())], None).unwrap(),
+            rings: &Rings::new(&[Layout::new(Intent::of(nodes), BTreeMap::new())], None).unwrap(),
             view: ViewId(0),
             alive: &(1..=4).map(NodeId).collect(),
             suspects: &BTreeSet::new(),
@@ -72,11 +72,12 @@ pub(super) mod tests {
             quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),
+            region: "",
         };
         let read = ProposalRequest {
             from: (),
             deadline: Instant(1_000_000),
-            partition: place().partition(ReplicationClass { n: 3, r: 2, w: 2 }),
+            partition: place().partition(ReplicationClass::new(3, 2, 2)),
             tenant: Tenant::of(1),
             may_only_remove: false,
             proposal: Proposal { place: place(), write: None, is_failover: false },

@@ -143,7 +143,7 @@ mod tests {
         let key = |number: u64| {
             let place =
                 Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{number:<1000}").into() };
-            RowKey::new(place.partition(ReplicationClass { n: 3, r: 2, w: 2 }), &place)
+            RowKey::new(place.partition(ReplicationClass::new(3, 2, 2)), &place)
         };
         let (mut timers, lease) = (LeaseTimers::default(), LockLease { version: Version(1), lease_ms: 100 });
         for at in (1..10_000).chain([0]) {

@@ -261,7 +261,7 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) const fn unavailable(&self) -> RequestError {
-        RequestError::Unavailable { replied: self.reach.0, needed: self.reach.1 }
+        RequestError::Unavailable { replied: self.reach.0, needed: self.reach.1, region: None }
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
@@ -398,7 +398,7 @@ mod tests {
     /// Returns the queue of a key for which these tenants wait.
     fn queue_of(shares: &mut ProposerShares, keyspace: u64, tenants: &[u64]) -> KeyQueue<()> {
         let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
-        let mut queue = KeyQueue::new(place, Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 });
+        let mut queue = KeyQueue::new(place, Partition { class: ReplicationClass::new(3, 0, 0), index: 0 });
         for tenant in tenants {
             let (deadline, tenant) = (Instant(0), Tenant::of(*tenant));
             let (write, may_only_remove, was_proposed, outcome) = Default::default();

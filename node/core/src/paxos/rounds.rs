@@ -128,7 +128,7 @@ impl<T> Proposer<T> {
         let mut poll = Poll::new(at.cluster, queue.partition, phase, newest);
         let (replied, needed) = poll.reach_at_best();
         if replied < needed {
-            return self.fail(at, queue, &RequestError::Unavailable { replied, needed });
+            return self.fail(at, queue, &RequestError::Unavailable { replied, needed, region: None });
         }
 
         let sends_to_all = matches!(phase, RoundPhase::Prepare(_) | RoundPhase::Accept);

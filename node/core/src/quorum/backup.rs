@@ -156,7 +156,7 @@ impl ChangeListing {
         // An outage must not look like a gap, after which the backup would read the whole partition.
         let (replied, needed) = self.tally.reach(|node| self.readable.contains(node));
         if replied < needed {
-            return self.fail(RequestError::Unavailable { replied, needed });
+            return self.fail(RequestError::Unavailable { replied, needed, region: None });
         }
 
         let Some(mut page) = self.page.take() else { return Step::Pending };
@@ -180,7 +180,11 @@ impl ChangeListing {
 /// is spreading it, so the next attempt of the backup finds it decided or replaced.
 pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), RequestError> {
     let accepted = |object: &Bytes| Object::context_in(object).ok().map(|context| Standing::of(&context).accepted);
-    if accepted(read) < accepted(shown) { Err(RequestError::Unavailable { replied: 0, needed: 1 }) } else { Ok(()) }
+    if accepted(read) < accepted(shown) {
+        Err(RequestError::Unavailable { replied: 0, needed: 1, region: None })
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns a tally that needs each of the pinned replicas. Fails if one of them cannot be read.
@@ -189,7 +193,7 @@ pub(super) fn all_of(cluster: ClusterView<'_>, partition: Partition, pinned: &[N
     replicas.retain(|node| pinned.contains(node));
     let (replied, needed) = (saturating_u8(replicas.len()), saturating_u8(pinned.len()));
     if replied < needed {
-        return Err(RequestError::Unavailable { replied, needed });
+        return Err(RequestError::Unavailable { replied, needed, region: None });
     }
     let is_pinned = needed > 0 && !Rule::BackupReadsArePinned.is_broken();
     Ok(Tally::new(is_pinned.then(|| (replicas.into(), needed)).into_iter().collect()))

@@ -31,6 +31,8 @@ pub struct ClusterView<'a> {
     pub calendar: Calendar,
     /// This node's id.
     pub me: NodeId,
+    /// This node's region; empty if it has none.
+    pub region: &'a str,
     /// The holders of each partition, under every active layout.
     pub rings: &'a Rings,
     /// Hash of the view that `rings` follows from.

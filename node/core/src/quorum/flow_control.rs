@@ -277,6 +277,7 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Apply { .. }
         | ReplicaRequest::Validate { .. }
         | ReplicaRequest::StoreHint { .. }
+        | ReplicaRequest::Relay { .. }
         | ReplicaRequest::Mint { .. }
         | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, written),
         // The largest response has twice this size, and a link buffers four shares.
@@ -448,7 +449,7 @@ mod tests {
     #[test]
     fn small_queries_ask_all_partitions_at_once() {
         let lookup = PeerLookup {
-            class: ReplicationClass { n: 3, r: 2, w: 2 },
+            class: ReplicationClass::new(3, 2, 2),
             partitions: vec![1],
             keyspace: KeyspaceId(1),
             index: IndexId(1),

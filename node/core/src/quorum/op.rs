@@ -65,7 +65,7 @@ impl Op {
                     Self::Scan(Box::new(ScanPages::of_scan(cluster, scan, Some(pinned))?))
                 }
                 BackupRequest::Get { place, r, pinned } => {
-                    let read = Read::new(cluster, Get { place, r, min_ctx: None })?;
+                    let read = Read::new(cluster, Get { place, r, min_ctx: None, level: None })?;
                     Self::Read(Box::new(read.pin(cluster, &pinned)?))
                 }
             }),

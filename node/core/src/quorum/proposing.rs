@@ -58,7 +58,7 @@ impl Proposing {
 
         let (replied, needed) = majorities(cluster.rings, partition).reach(|node| candidates.contains(node));
         if replied < needed {
-            return Err(RequestError::Unavailable { replied, needed });
+            return Err(RequestError::Unavailable { replied, needed, region: None });
         }
 
         let waiting = SortedSet::new();
@@ -133,7 +133,7 @@ impl Proposing {
         let error = if self.is_write() && (self.may_be_applied || !self.waiting.is_empty()) {
             RequestError::Unknown { acked: 0, needed }
         } else {
-            self.refusal.take().unwrap_or(RequestError::Unavailable { replied: 0, needed })
+            self.refusal.take().unwrap_or(RequestError::Unavailable { replied: 0, needed, region: None })
         };
         self.respond(Err(error))
     }

@@ -121,7 +121,7 @@ impl Read {
         let is_catching_up = |node: &&NodeId| cluster.is_catching_up(**node);
         let (replied, needed) = tally.reach(|node| cluster.alive.contains(node) && !is_catching_up(&node));
         if replied < needed {
-            return Err(RequestError::Unavailable { replied, needed });
+            return Err(RequestError::Unavailable { replied, needed, region: None });
         }
         for node in primaries.iter().filter(is_catching_up) {
             tally.lose(*node);
@@ -278,7 +278,7 @@ impl Read {
             return self.respond(Err(RequestError::Stale { object: self.merged.encode() }));
         }
         let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
-        self.respond(Err(RequestError::Unavailable { replied, needed }))
+        self.respond(Err(RequestError::Unavailable { replied, needed, region: None }))
     }
 
     /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
@@ -347,7 +347,7 @@ impl Read {
             QuorumVerdict::Pending => Step::Pending,
             QuorumVerdict::Impossible => {
                 let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
-                self.respond(Err(RequestError::Unavailable { replied, needed }))
+                self.respond(Err(RequestError::Unavailable { replied, needed, region: None }))
             }
             QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice() => self.read_whole(cx),
             QuorumVerdict::Reached if !self.covers_min_ctx() => {

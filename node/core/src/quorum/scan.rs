@@ -173,7 +173,7 @@ impl ScanPages {
         } else {
             self.selection.scan.r
         };
-        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None }))
+        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None, level: None }))
     }
 
     pub(crate) fn on_read(

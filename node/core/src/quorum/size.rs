@@ -80,6 +80,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
         | ClientResponse::BackupRecorded
+        | ClientResponse::Regions(_)
         | ClientResponse::Indexes(_)
         | ClientResponse::Group(_)
         | ClientResponse::Quotas(_)

@@ -113,6 +113,7 @@ pub(crate) fn quorum(
     let mut layouts = Vec::with_capacity(1 + rings.older().len());
     let mut weak = false;
     for ring in rings.iter().take(count) {
+        // TODO(gquorum): count in replica sets, by level. An empty set must give `unavailable`.
         let numbers = ring.numbers(partition.class);
         let needed = match requested {
             None => standard(numbers),

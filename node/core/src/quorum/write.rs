@@ -141,7 +141,7 @@ impl Write {
         // Refuse at once if the reachable nodes cannot make a quorum.
         let (replied, needed) = tally.reach(|node| cluster.alive.contains(node));
         if usize::from(replied) + fallbacks.left() < usize::from(needed) {
-            return Err(RequestError::Unavailable { replied, needed });
+            return Err(RequestError::Unavailable { replied, needed, region: None });
         }
 
         Ok(Self {
@@ -312,7 +312,7 @@ impl Write {
         } else if self.fallbacks.is_full() {
             RequestError::HintsFull
         } else {
-            RequestError::Unavailable { replied: acked, needed }
+            RequestError::Unavailable { replied: acked, needed, region: None }
         }
     }
 

@@ -318,7 +318,7 @@ mod tests {
 
     use super::*;
 
-    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
+    const PARTITION: Partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 1 };
 
     fn key(name: &'static str) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: name.into() };

@@ -522,7 +522,7 @@ mod tests {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
         let (target, heir) = (NodeId(5), NodeId(8));
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([heir]));
         assert!(handoff.admit(now, (target, partition), None, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
@@ -554,8 +554,7 @@ mod tests {
     fn pending_handoffs_that_keep_coming_do_not_hold_up_hints() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, partition) =
-            (NodeId(5), |index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
+        let (target, partition) = (NodeId(5), |index| Partition { class: ReplicationClass::new(3, 0, 0), index });
         handoff.reach(now, BTreeSet::from([target]));
         assert!(handoff.admit(now, (target, partition(0)), None, 100));
         for index in 1..9 {
@@ -579,8 +578,7 @@ mod tests {
     fn hints_are_served_at_once_beside_new_hints_and_a_feed_that_never_ends() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, partition) =
-            (NodeId(5), |index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
+        let (target, partition) = (NodeId(5), |index| Partition { class: ReplicationClass::new(3, 0, 0), index });
         handoff.reach(now, BTreeSet::from([target]));
         for index in 0..4 {
             assert!(handoff.admit(now, (target, partition(index)), None, 100));
@@ -612,7 +610,7 @@ mod tests {
     fn an_object_that_is_too_large_to_be_sent_holds_up_no_other_pending_handoff() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([NodeId(5)]));
         handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
@@ -632,7 +630,7 @@ mod tests {
     #[test]
     fn a_cursor_below_the_floor_of_the_feed_is_left_to_anti_entropy() {
         let (mut handoff, mut now) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000));
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([NodeId(5)]));
         handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
@@ -648,7 +646,7 @@ mod tests {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
         let target = NodeId(5);
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([target]));
         handoff.note_pending_handoff(now, target, partition, Lsn(0));
         let effects = later(&mut handoff, &mut now);
@@ -672,7 +670,7 @@ mod tests {
     #[test]
     fn a_hint_that_reaches_the_store_after_its_job_began_gets_another_job() {
         let (mut handoff, now, target) = (Handoff::new(HandoffLimits::default()), Instant(1), NodeId(2));
-        let partition = Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 };
+        let partition = Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 };
         for is_late in [false, true] {
             assert!(handoff.admit(now, (target, partition), None, 10));
             if !is_late {

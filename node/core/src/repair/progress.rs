@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     fn source(index: u16, peer: u64, need: SourceNeed) -> OpenSource {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index };
         OpenSource { partition, peer: NodeId(peer), need }
     }
 

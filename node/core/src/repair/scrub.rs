@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn a_pass_takes_a_period_and_leaves_nothing_out() {
         let held: Vec<Partition> =
-            (0..10).map(|index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }).collect();
+            (0..10).map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index }).collect();
         let mut scrub = Scrub::new(Duration::from_secs(100));
         assert_eq!(scrub.next(Instant(0), held.iter().copied()), None);
         scrub.begin(Instant(0), Some(held[6]));
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn after_a_restart_the_scrub_continues_within_its_partition() {
-        let held = [0, 1, 2].map(|index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
+        let held = [0, 1, 2].map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index });
         let [mut scrub, mut restarted] = [(); 2].map(|()| Scrub::new(Duration::from_secs(100)));
         scrub.begin(Instant(0), Some(held[0]));
         scrub.next(Instant(0), held.into_iter());

@@ -167,7 +167,7 @@ mod tests {
     use super::FailedStepKind::{Cut, Walk};
     use super::*;
 
-    const PAIR: ReplicaPair = (Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 }, NodeId(2));
+    const PAIR: ReplicaPair = (Partition { class: ReplicationClass::new(3, 0, 0), index: 7 }, NodeId(2));
 
     fn step(minute: u8, kind: FailedStepKind) -> FailedStep {
         let at = Instant(u64::from(minute) * 60_000_000);

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     fn key(name: &'static str) -> RowKey {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: name.into() })
     }
 

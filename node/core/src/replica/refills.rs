@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId(1);
-    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+    const PARTITION: Partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
 
     fn store_generation(generation: u64, store: u64, refill: u32) -> StoreGeneration {
         StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(refill) }

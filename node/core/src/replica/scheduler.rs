@@ -109,6 +109,7 @@ impl Need {
             ReplicaRequest::Scan(_) | ReplicaRequest::Lookup(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::StoreHint { .. }
+            | ReplicaRequest::Relay { .. }
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Propose(_)

@@ -281,7 +281,10 @@ impl<T: Clone> Replica<T> {
             }
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
             // The node gives these to its proposer, or takes them apart.
-            ReplicaRequest::Propose(_) | ReplicaRequest::Batch { .. } => Err(Refusal::Malformed.into()),
+            // TODO(gquorum): the worker gives a relay to its coordinator.
+            ReplicaRequest::Propose(_) | ReplicaRequest::Batch { .. } | ReplicaRequest::Relay { .. } => {
+                Err(Refusal::Malformed.into())
+            }
             ReplicaRequest::Lookup(lookup) => self.look_up(cx, lookup),
             ReplicaRequest::ChangedKeys(request) => {
                 self.list_changes(cx, *request);

@@ -28,7 +28,7 @@ use shoal_storage::{
 use super::*;
 use crate::admission::QUANTUM_BYTES;
 
-const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
+const PARTITION: Partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 0 };
 const HOG: u64 = 1;
 const OTHER: u64 = 2;
 /// The clock's resolution.

@@ -170,7 +170,7 @@ mod tests {
     fn a_report_of_long_names_ends_early_and_its_mark_stays_before_the_rest() {
         let change = |lsn: u64| {
             let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{lsn:0500}").into() };
-            (RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 }, &place), Lsn(lsn))
+            (RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 0 }, &place), Lsn(lsn))
         };
         let mut keys: Vec<_> = (1..=256).rev().map(change).collect();
         let through = shorten(&mut keys).unwrap();

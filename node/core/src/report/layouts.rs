@@ -24,12 +24,13 @@ impl OperatorView<'_> {
                 waits: Vec::new(),
                 pulls: (0, 0),
                 parting: Vec::new(),
+                areas: Vec::new(),
             };
         };
 
         let target = rings.target();
         let staged = self.metadata.state().staged();
-        let planned = target.layout().intent().join(&Intent { nodes: staged.clone() });
+        let planned = target.layout().intent().join(&Intent::of(staged.clone()));
         let after = Ring::new(Layout::new(planned, target.layout().stores().clone()));
         let before = rings.older().last().unwrap_or(target);
 
@@ -75,6 +76,7 @@ impl OperatorView<'_> {
             waits: rings.older().iter().map(|from| self.wait(RebalancingStep { from, to: target })).collect(),
             pulls: self.rebalancing.counts(),
             parting,
+            areas: self.metadata.state().areas().into_values().map(|record| record.area).collect(),
         }
     }
 

@@ -137,6 +137,7 @@ impl OperatorView<'_> {
         let role = self.role_of(node);
         let listed = role.map(|role| role.weight);
         let zone = |setting: &str| role.map_or(setting, |role| &role.zone).to_owned();
+        let region = |setting: &str| role.map_or(setting, |role| &role.region).to_owned();
         if node == self.own.node {
             return NodeEndpoint {
                 node,
@@ -144,6 +145,7 @@ impl OperatorView<'_> {
                 zone: zone(self.own.zone),
                 weight: listed.unwrap_or(self.own.weight),
                 addresses: self.own.advertise_client.to_vec(),
+                region: region(self.own.region),
             };
         }
 
@@ -154,6 +156,7 @@ impl OperatorView<'_> {
                 zone: zone(&member.zone),
                 weight: listed.unwrap_or(member.weight),
                 addresses: member.advertise_client.clone(),
+                region: region(&member.region),
             },
             None => NodeEndpoint {
                 node,
@@ -161,6 +164,7 @@ impl OperatorView<'_> {
                 zone: zone(""),
                 weight: listed.unwrap_or(0),
                 addresses: Vec::new(),
+                region: region(""),
             },
         }
     }

@@ -25,7 +25,7 @@ impl OperatorView<'_> {
         }
 
         let way_out = "start the nodes that are down, or accept the loss of data that only lost disks have";
-        let short = self.short_of_replicas();
+        let short = self.short_of_replicas(node);
         if !short.is_empty() {
             let (count, names) = (short.len(), names(&short));
             return refused(format!(
@@ -36,6 +36,26 @@ impl OperatorView<'_> {
             return refused(format!("most members are down or catching up; {way_out}"));
         }
         Ok(IntentCommand::Remove(node))
+    }
+
+    /// Returns the command that removes a region. Its members must all run, or all be down if the loss is accepted.
+    pub(crate) fn region_removal(&self, region: String, accept_data_loss: bool) -> Result<IntentCommand, RequestError> {
+        let members: Vec<NodeId> =
+            self.metadata.layouts().iter().flat_map(|layout| layout.members_in(&region)).collect();
+        let Some(node) = members.into_iter().find(|node| self.is_there(*node) == accept_data_loss) else {
+            return Ok(if accept_data_loss {
+                IntentCommand::GiveUpRegion(region)
+            } else {
+                IntentCommand::RemoveRegion(region)
+            });
+        };
+        let name = self.name_of(node);
+        let reason = if accept_data_loss {
+            format!("{name} is reachable; stop it, or remove the region without accepting a loss")
+        } else {
+            format!("{name} is down; start or remove it first, or accept the loss of what only `{region}` has")
+        };
+        Err(RequestError::LayoutRefused { reason })
     }
 
     /// Returns whether a node runs and has all its data.
@@ -60,12 +80,15 @@ impl OperatorView<'_> {
     }
 
     /// Returns the partitions that have too few complete replicas.
-    fn short_of_replicas(&self) -> Vec<Partition> {
+    fn short_of_replicas(&self, node: NodeId) -> Vec<Partition> {
         let is_left = |holder: &&NodeId| self.is_complete(**holder);
         let is_short = |ring: &Ring, partition: Partition| {
-            let numbers = ring.numbers(partition.class);
-            let left = ring.preference(partition).primaries.iter().filter(is_left).count();
-            left < numbers.fences()
+            ring.sets(partition).any(|set| {
+                // The sets of other regions do not move.
+                let is_concerned = set.primaries.contains(&node) || set.fallbacks.contains(&node);
+                (is_concerned || !ring.layout().lists(node))
+                    && set.primaries.iter().filter(is_left).count() < set.numbers.fences()
+            })
         };
         let rings = || self.rings.iter().flat_map(|rings| rings.iter());
         let classes = self.metadata.state().classes();
@@ -97,7 +120,7 @@ mod tests {
 
     #[test]
     fn partitions_are_named_by_class_and_as_ranges() {
-        let [one, two] = [1, 2].map(|n| ReplicationClass { n, r: 0, w: 1 });
+        let [one, two] = [1, 2].map(|n| ReplicationClass::new(n, 0, 1));
         let all = [(one, 0), (one, 1), (one, 2), (one, 7), (two, 8), (two, 255)];
         let all = all.map(|(class, index)| Partition { class, index });
         assert_eq!(names(&all), "n=1 r=majority w=1: 0-2, 7; n=2 r=majority w=1: 8, 255");

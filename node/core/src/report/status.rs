@@ -169,6 +169,7 @@ impl<T: Copy> ReportView<'_, T> {
         }
         warnings.extend(self.view.slow_warnings());
         warnings.extend(self.ignored_zone());
+        warnings.extend(self.ignored_region());
         warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
         warnings
     }
@@ -224,6 +225,24 @@ impl<T: Copy> ReportView<'_, T> {
             ));
         }
         warnings
+    }
+
+    /// Returns a warning if the setting `region` differs from the layout, or if no keyspace can be stored here.
+    fn ignored_region(&self) -> Option<String> {
+        let intent = self.view.metadata.target()?.intent();
+        let (set, placed) = (self.view.own.region, self.view.metadata.region());
+        if placed.is_empty() && !set.is_empty() {
+            Some(format!(
+                "the setting `region` is `{set}`, but this node has joined without one: run `shoal region name {set}`"
+            ))
+        } else if !set.is_empty() && set != placed {
+            Some(format!(
+                "the setting `region` is `{set}`, but this node has joined in `{placed}`, which never changes"
+            ))
+        } else {
+            let is_unused = placed.is_empty() && !intent.regions_of(0).iter().any(String::is_empty);
+            is_unused.then(|| "this node has no region, so it holds no data: run `shoal region name NAME`".into())
+        }
     }
 
     /// Returns a warning if the setting `zone` has changed since this node joined. An operator would think it applied.

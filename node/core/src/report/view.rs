@@ -42,6 +42,7 @@ pub(crate) struct OwnSettings<'a> {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) name: &'a str,
+    pub(crate) region: &'a str,
     pub(crate) zone: &'a str,
     pub(crate) weight: u32,
     pub(crate) advertise_client: &'a [String],

@@ -57,7 +57,7 @@ impl Confirming {
         let count = free_count.max(usize::from(self.reading_count == 0));
         for row in rows_of(response)[self.begun_count..].iter().take(count) {
             let place = Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() };
-            cx.request(self.begun_count, DataRequest::Get(Get { place, r: None, min_ctx: None }));
+            cx.request(self.begun_count, DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }));
             self.begun_count += 1;
             self.reading_count += 1;
         }

@@ -54,6 +54,6 @@ fn value_in(result: RequestResult) -> Result<Option<Value>, RequestError> {
 }
 
 /// The error for a row that was not read in time.
-pub(super) const NO_ROW: RequestError = RequestError::Unavailable { replied: 0, needed: 1 };
+pub(super) const NO_ROW: RequestError = RequestError::Unavailable { replied: 0, needed: 1, region: None };
 /// Deadline of a read that others wait behind. Guess: several changes of the proposer.
 const ROW_WITHIN: Duration = Duration::from_secs(3);

@@ -51,7 +51,7 @@ impl NumberedTask {
     pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
         let r = self.read_error.as_ref().map(|_| 1);
         let min_ctx = self.operate.context.clone().filter(|_| r.is_none() || self.is_removal());
-        let get = Get { place: self.operate.place.clone(), r, min_ctx };
+        let get = Get { place: self.operate.place.clone(), r, min_ctx, level: None };
         let request = match self.footprint.clone() {
             Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
             None => DataRequest::Get(get),
@@ -130,7 +130,7 @@ impl NumberedTask {
         if cx.limits.crowds_out(found, cx.client.session) {
             return Ok(None);
         }
-        let (Operate { place, operation, context, w, quorum }, wall) = (&self.operate, cx.cluster.now.wall);
+        let (Operate { place, operation, context, w, quorum, .. }, wall) = (&self.operate, cx.cluster.now.wall);
         let seen = self.seen(cx)?;
         let numbered = self.numbered(cx, seen.as_ref());
 
@@ -158,6 +158,7 @@ impl NumberedTask {
             is_restore: false,
             must_win: false,
             has_read: matches!(operation, Operation::Patch(_)),
+            level: None,
         }))
     }
 
@@ -193,4 +194,4 @@ impl NumberedTask {
 }
 
 /// The error for a read that has returned no object.
-const UNREADABLE: RequestError = RequestError::Unavailable { replied: 0, needed: 1 };
+const UNREADABLE: RequestError = RequestError::Unavailable { replied: 0, needed: 1, region: None };

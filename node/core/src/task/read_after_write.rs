@@ -40,7 +40,9 @@ impl ReadAfterWrite {
                 self.retries_left -= 1;
                 return self.read(cx);
             }
-            Err(RequestError::Unavailable { replied, needed }) => Err(RequestError::Unknown { acked: replied, needed }),
+            Err(RequestError::Unavailable { replied, needed, .. }) => {
+                Err(RequestError::Unknown { acked: replied, needed })
+            }
             Err(_) => Err(RequestError::Unknown { acked: 0, needed: self.written.acks }),
         };
         cx.reservation.set(OP_BYTES.max(size::result_bytes(&result)));

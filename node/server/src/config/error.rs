@@ -43,6 +43,9 @@ pub enum ConfigError {
     /// A name that is empty, too long, or has control characters.
     #[error("setting `{setting}` must have 1 to {NAME_BYTES_MAX} bytes and no control characters")]
     BadName { setting: &'static str },
+    /// The name of the region is invalid.
+    #[error("setting `region` must be 1 to 64 of a-z 0-9 _ -")]
+    BadRegion,
     /// An address does not have the form `host:port`.
     #[error("invalid address `{address}`: expected host:port")]
     BadAddress { address: String },

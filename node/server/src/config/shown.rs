@@ -16,6 +16,7 @@ impl fmt::Display for PrintedConfig<'_> {
             data_dir: Some(config.data_dir.clone()),
             listen: Some(config.listen),
             name: Some(config.name.clone()),
+            region: (!config.region.is_empty()).then(|| config.region.clone()),
             zone: Some(config.zone.clone()),
             weight: Some(config.weight),
             cluster: Some(config.cluster.clone()),

@@ -82,7 +82,8 @@ mod tests {
         let slots = FairSlots::new(1);
         let decode = |count| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-            let request = ClientRequest::Batch(vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); count]);
+            let request =
+                ClientRequest::Batch(vec![BatchItem::Get(Get { place, r: None, min_ctx: None, level: None }); count]);
             decode_call(codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(), "ada".into(), &slots)
         };
 
@@ -100,7 +101,7 @@ mod tests {
         let _taken = slots.take(ClientKey::Tenant("bob".into())).await;
         let waits = |key_bytes| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; key_bytes].into() };
-            let request = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }));
+            let request = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }));
             let body = codec::encode(&ClientCall { deadline_ms: 1, request }).freeze();
             decode_call(body, "ada".into(), &slots).now_or_never().is_none()
         };

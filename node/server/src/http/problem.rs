@@ -160,6 +160,7 @@ impl From<RequestError> for Problem {
             }
             "quota_exceeded" => StatusCode::TOO_MANY_REQUESTS,
             "overloaded" | "unavailable" | "not_serving" | "hints_full" => StatusCode::SERVICE_UNAVAILABLE,
+            "wrong_region" => StatusCode::MISDIRECTED_REQUEST,
             "disk_full" => StatusCode::INSUFFICIENT_STORAGE,
             "unknown" | "timeout" | "stale" => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::BAD_REQUEST,

@@ -289,7 +289,7 @@ impl Restore<'_> {
         if !self.args.as_new {
             // Quotas come after the records, because the saved data can exceed them.
             quotas::restore(&saved.quotas, &self.client, into).await?;
-            let change = KeyspaceChange { quorum: Some(settings.quorum()), ttl_s: Some(settings.ttl_s()) };
+            let change = KeyspaceChange { quorum: Some(settings.quorum()), ttl_s: Some(settings.ttl_s()), level: None };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
         Ok(finished.lines)

@@ -45,7 +45,8 @@ impl Rig {
 
     async fn plan(&self, cluster: &str, full: bool) -> Result<Manifest, Failure> {
         let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
-        let info = KeyspaceInfo { id: KeyspaceId(self.keyspace), name: KeyspaceName::new("app").unwrap(), spec };
+        let info =
+            KeyspaceInfo { id: KeyspaceId(self.keyspace), name: KeyspaceName::new("app").unwrap(), spec, area: None };
         FullSchedule { full, full_every: 7 }.plan(&self.repository, cluster.into(), &[info], self.now()).await
     }
 

@@ -396,7 +396,7 @@ mod tests {
 
     /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one tenant.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index };
         let (place, tenant) = (&place("c", ""), Some(Tenant::of(number / 1_000)));
         watches.next = number;
         watches.add(NewWatch { partition, place, after: Lsn(through), tenant, waits: true }, Lsn(9), Lsn(9));
@@ -413,7 +413,7 @@ mod tests {
 
     #[test]
     fn a_delta_touches_only_the_watches_of_its_key_its_collection_and_its_keyspace() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 1 };
         let mut watches = FeedWatches::default();
         let places =
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
@@ -469,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_renewed_watch_reads_the_feed_only_if_its_place_may_have_changed() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 1 };
         let reads = |watches: &mut FeedWatches, collection, after, end| {
             let request =
                 NewWatch { partition, place: &place(collection, ""), after: Lsn(after), tenant: None, waits: true };

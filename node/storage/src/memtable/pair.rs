@@ -364,7 +364,7 @@ mod tests {
         while memtables.bytes() < bytes {
             let lsn = lsns.next().unwrap();
             let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: lsn.to_string().into() };
-            let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place);
+            let key = RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place);
             let object = Object::default();
             memtables.join(&key, Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false }, None);
         }
@@ -388,7 +388,7 @@ mod tests {
     fn records_that_wait_for_the_disk_raise_the_pressure() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
-        let key = RowKey::new(place.partition(ReplicationClass { n: 3, r: 2, w: 2 }), &place);
+        let key = RowKey::new(place.partition(ReplicationClass::new(3, 2, 2)), &place);
         let delta = bytes::Bytes::from(vec![0; BUDGET.bytes / 8]);
         for lsn in 1..=8 {
             memtables.appended(&WalRecord {
@@ -409,7 +409,7 @@ mod tests {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), BUDGET.memtables_bytes_max());
         let (bytes, pressure) = (memtables.bytes(), memtables.pressure(DiskSpace::Enough));
-        memtables.put_in_order(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 });
+        memtables.put_in_order(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 });
         assert!(memtables.bytes() > bytes && memtables.pressure(DiskSpace::Enough) <= pressure);
     }
 
@@ -434,7 +434,7 @@ mod tests {
 
     #[test]
     fn a_flush_reaches_the_last_lsn_even_if_a_drop_has_removed_its_deltas() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 };
+        let partition = Partition { class: ReplicationClass::new(3, 2, 2), index: 1 };
         for dropped_at in 0..3 {
             let mut memtables = Memtables::new(BUDGET, Memtable::default());
             fill(&mut memtables, &mut (1..), BUDGET.memtable_bytes_max());

@@ -278,10 +278,7 @@ mod tests {
 
     /// The last two partitions have upper bounds that are shorter than a partition.
     fn partition(number: u8) -> Partition {
-        Partition {
-            class: ReplicationClass { n: 3, r: 2, w: 2 },
-            index: [0, 1, 255, u16::MAX][usize::from(number % 4)],
-        }
+        Partition { class: ReplicationClass::new(3, 2, 2), index: [0, 1, 255, u16::MAX][usize::from(number % 4)] }
     }
 
     fn key(number: usize) -> RowKey {

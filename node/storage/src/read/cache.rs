@@ -410,7 +410,7 @@ mod tests {
     #[test]
     fn an_object_that_is_decoded_without_a_change_counts_at_once() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 }, &place);
+        let key = RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 1 }, &place);
         let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let object = bind(&Operation::Enable, &mint, &Object::default()).unwrap();
         let visible = VisibleObject { held: CachedForms::encoded(object.encode()), lsn: Lsn(1), digest: None };
@@ -457,7 +457,7 @@ mod tests {
         let mut cache = Cache::default();
         for number in 0..10 * CHANCES_MAX {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
-            cache.insert(RowKey::new(place.partition(ReplicationClass { n: 3, r: 0, w: 0 }), &place), Cached::Damaged);
+            cache.insert(RowKey::new(place.partition(ReplicationClass::new(3, 0, 0)), &place), Cached::Damaged);
         }
         cache.shrink_to(cache.bytes() - 1);
         let is_touched = |(key, _): &&(RowKey, u64)| cache.slots.get(key).unwrap().touched;
@@ -468,7 +468,7 @@ mod tests {
     fn a_cache_whose_rows_have_ended_frees_its_clock() {
         let key = |number: usize| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
-            RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 }, &place)
+            RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 1 }, &place)
         };
         let keys: Vec<_> = (0..20 * SWEPT_MIN).map(key).collect();
         let mut cache = Cache::default();

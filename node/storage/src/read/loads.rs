@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn no_more_rows_are_read_at_once_than_fit_into_memory() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 };
+        let partition = Partition { class: ReplicationClass::new(3, 2, 2), index: 1 };
         let key = |number: u8| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![number].into() };
             RowKey::new(partition, &place)

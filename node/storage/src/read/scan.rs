@@ -294,8 +294,7 @@ mod tests {
 
     #[test]
     fn a_page_is_read_again_only_after_a_commit_within_it() {
-        let (partition, keyspace) =
-            (Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, KeyspaceId(1));
+        let (partition, keyspace) = (Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, KeyspaceId(1));
         let key =
             |number| RowKey::new(partition, &Place { keyspace, collection: Bytes::new(), key: vec![number].into() });
         let is_repeated = |reverse, finished, commits: &[u8]| {

@@ -13,7 +13,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     limits.disk.reserve_bytes = 1 << 20;
     let cluster = Cluster::start_with(3, limits).await.unwrap();
     let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
-    let spec = KeyspaceSpec { class: ReplicationClass { n: 3, r: 0, w: 3 }, ..USUAL };
+    let spec = KeyspaceSpec { class: ReplicationClass::new(3, 0, 3), ..USUAL };
     first.create_keyspace("app", spec).await.unwrap();
     let early = first.keyspace("app").await.unwrap().key("likes").unwrap();
     let app = second.keyspace("app").await.unwrap();
@@ -40,7 +40,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
 async fn a_map_with_many_counters_is_deleted_in_a_session() {
     let cluster = Cluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
-    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..USUAL };
+    let spec = KeyspaceSpec { class: ReplicationClass::new(1, 1, 1), ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
     let app = client.keyspace("app").await.unwrap();
     let keys = ["deleted", "cleared"].map(|name| app.key(name).unwrap());

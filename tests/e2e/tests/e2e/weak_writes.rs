@@ -17,7 +17,7 @@ async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batche
     ];
 
     // Reads need all three replicas, so they fail while two are left for writes.
-    let class = ReplicationClass { n: 3, r: 3, w: 2 };
+    let class = ReplicationClass::new(3, 3, 2);
     let mut cases: Vec<(Key, bool, Operation, Option<Value>)> = Vec::new();
     for (name, conflict) in [("sib", Conflict::Siblings), ("lww", Conflict::Lww), ("del", Conflict::DeleteWins)] {
         client

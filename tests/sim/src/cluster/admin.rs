@@ -76,7 +76,7 @@ impl Sim {
     /// Tries once to create a keyspace, or to find that it exists.
     pub(super) fn make(&mut self, name: &KeyspaceName, spec: KeyspaceSpec) -> Option<KeyspaceInfo> {
         let node = self.world.dice.index(self.world.nodes());
-        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
+        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None });
         match self.request(node, create, Duration::from_secs(3)) {
             Some(Ok(ClientResponse::Keyspace(info))) => {
                 self.use_elsewhere(&info);
@@ -112,7 +112,7 @@ impl Sim {
             KeyspaceLayout::Key => Bytes::new(),
         };
         let place = Place { keyspace: info.id, collection, key: Bytes::from_static(b"nothing") };
-        let by_id = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }));
+        let by_id = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }));
         for request in [by_name, by_id] {
             let response = self.request(node, request, Duration::from_secs(1));
             if let Some(Err(error @ (RequestError::UnknownKeyspace { .. } | RequestError::KeyspaceGone { .. }))) =
@@ -226,7 +226,7 @@ impl Sim {
         let spec = self.scenario.keyspaces[0].1;
         let call = |name: &KeyspaceName| ClientCall {
             deadline_ms: 3_000,
-            request: ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec }),
+            request: ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None }),
         };
 
         let nodes = self.world.nodes();
@@ -254,7 +254,7 @@ impl Sim {
 
         let place = |id| Place { keyspace: id, collection: COLLECTION.into(), key: Bytes::from_static(b"key") };
         let operation = Operation::AddSibling { value: Value::json("1") };
-        let operate = Operate { place: place(first.id), operation, context: None, w: None, quorum: None };
+        let operate = Operate { place: place(first.id), operation, context: None, w: None, quorum: None, level: None };
         for _ in 0..3 {
             let other = self.world.dice.index(self.world.nodes());
             let done =
@@ -274,7 +274,7 @@ impl Sim {
 
         // A node that has not heard of the drop yet still shows the first one.
         let Some(second) = self.make(&name, spec).filter(|second| second.id != first.id) else { return };
-        let get = Get { place: place(second.id), r: None, min_ctx: None };
+        let get = Get { place: place(second.id), r: None, min_ctx: None, level: None };
         if let Some(Ok(ClientResponse::Got(got))) =
             self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1))
         {

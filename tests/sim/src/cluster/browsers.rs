@@ -179,7 +179,7 @@ impl Sim {
             for key in 0..self.browsers.as_ref()?.ledger.keys_count() {
                 let place = self.browsers.as_ref()?.ledger.place(key).clone();
                 let r = Some(self.scenario.keyspaces[0].1.class.n);
-                let (_, got) = self.read_patiently(Get { place, r, min_ctx: None })?;
+                let (_, got) = self.read_patiently(Get { place, r, min_ctx: None, level: None })?;
                 let object = Object::decode(&got.object).expect("nodes send canonical objects");
                 if !object.context().floor().is_none() {
                     self.world.count("browser keys with a floor");

@@ -123,7 +123,7 @@ fn to_response(outcome: Outcome) -> Result<Response, RequestError> {
             Ok(Response::of(&state.expect("nodes send canonical objects")))
         }
         Outcome::Response(Err(error)) => Err(error),
-        Outcome::NotSent => Err(RequestError::Unavailable { replied: 0, needed: 1 }),
+        Outcome::NotSent => Err(RequestError::Unavailable { replied: 0, needed: 1, region: None }),
         Outcome::Lost => Err(RequestError::Unknown { acked: 0, needed: 1 }),
         Outcome::Response(Ok(_)) | Outcome::Welcome(_) => panic!("{outcome:?} to a proposal"),
     }

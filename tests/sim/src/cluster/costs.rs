@@ -93,7 +93,8 @@ pub fn metadata_bytes(nodes_count: usize, keyspaces_count: usize) -> [u64; 2] {
     let create = |sim: &mut Sim, number: usize| {
         let name = KeyspaceName::new(format!("tenant-{number:05}")).expect("a name");
         sim.admin.forget_session();
-        let response = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC }));
+        let response =
+            sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC, area: None }));
         assert!(matches!(response, Some(Ok(_))), "no keyspace: {response:?}");
     };
     let grow = |sim: &mut Sim, from: usize, to: usize| {
@@ -143,6 +144,7 @@ impl Bench {
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
             name: KeyspaceName::new("cache").expect("a name"),
             spec: SPEC,
+            area: None,
         });
         let response = sim.insist(0, &create);
         let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
@@ -167,7 +169,12 @@ impl Bench {
     }
 
     fn read(&mut self, kind: &str, n: u64) {
-        self.request(ClientRequest::Data(DataRequest::Get(Get { place: self.place(kind, n), r: None, min_ctx: None })));
+        self.request(ClientRequest::Data(DataRequest::Get(Get {
+            place: self.place(kind, n),
+            r: None,
+            min_ctx: None,
+            level: None,
+        })));
     }
 
     fn request(&mut self, request: ClientRequest) {

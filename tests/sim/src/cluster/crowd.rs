@@ -50,7 +50,8 @@ impl Crowd {
         assert!(sim.run_until(sim.world.now + PATIENCE, is_ready), "the cluster does not come to rest");
 
         let name = KeyspaceName::new("pages").expect("a name");
-        let response = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: USUAL }));
+        let response =
+            sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: USUAL, area: None }));
         let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
         sim.run_for(Duration::from_secs(5));
         let place = Place { keyspace: keyspace.id, collection: "".into(), key: "likes".into() };
@@ -85,7 +86,8 @@ impl Crowd {
     }
 
     fn read(&mut self) -> Got {
-        let response = self.request(DataRequest::Get(Get { place: self.place.clone(), r: None, min_ctx: None }));
+        let response =
+            self.request(DataRequest::Get(Get { place: self.place.clone(), r: None, min_ctx: None, level: None }));
         let Ok(ClientResponse::Got(got)) = response else { panic!("{response:?} to a read") };
         got
     }

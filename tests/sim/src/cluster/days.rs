@@ -258,7 +258,7 @@ impl Cluster for Sim {
     }
 
     fn read(&mut self, place: &Place) -> Option<(Observed, Day)> {
-        let get = Get { place: place.clone(), r: None, min_ctx: None };
+        let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
         let Ok(ClientResponse::Got(got)) = self.send_any(DataRequest::Get(get))? else { return None };
         let object = Object::decode(&got.object).expect("nodes send canonical objects");
         self.world.count(if object.context().floor().is_none() { "reads" } else { "reads with a floor" });
@@ -291,7 +291,7 @@ impl Cluster for Sim {
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if observed.is_some() { (None, None) } else { self.draw_quorum() };
-        let operate = Operate { place: place.clone(), operation, context, w, quorum };
+        let operate = Operate { place: place.clone(), operation, context, w, quorum, level: None };
         let response = self.send_any(DataRequest::Operate(operate));
         self.outcome(response)
     }

@@ -205,7 +205,7 @@ impl Application<'_> {
             26..=58 if index % 5 == 0 => self.write_without_session(index),
             26..=33 => self.write(index, &Observed::default(), 0),
             34..=67 => {
-                let get = Get { place: document.place.clone(), r: None, min_ctx: None };
+                let get = Get { place: document.place.clone(), r: None, min_ctx: None, level: None };
                 self.send(DataRequest::Get(get), Awaited::Read(index));
             }
             _ if document.spec.layout == KeyspaceLayout::Key && dice.percent(75) => {}
@@ -345,7 +345,7 @@ impl Application<'_> {
         let response = match outcome {
             Outcome::Welcome(welcome) => return self.sessions.push(Session::new(welcome.session)),
             Outcome::Response(response) => Some(response),
-            Outcome::NotSent => Some(Err(RequestError::Unavailable { replied: 0, needed: 1 })),
+            Outcome::NotSent => Some(Err(RequestError::Unavailable { replied: 0, needed: 1, region: None })),
             Outcome::Lost => None,
         };
         let world = &mut self.sim.world;

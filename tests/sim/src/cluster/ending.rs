@@ -202,6 +202,7 @@ impl Sim {
                 place: self.history.keys[key].place.clone(),
                 r: Some(self.history.space_of(key).n),
                 min_ctx: None,
+                level: None,
             };
             let (get, got) = self.read_patiently(get)?;
             let floor = self.history.floor(key, get.r);
@@ -319,6 +320,7 @@ impl Sim {
             r: None,
             from: None,
             to: None,
+            level: None,
         };
 
         let mut rows = Vec::new();

@@ -46,7 +46,7 @@ impl Sim {
         self.admin.forget_session();
         let operation = Operation::CounterAdd { by: 1 };
         let quorum = Some(QuorumMode::Sloppy);
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum };
+        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum, level: None };
         match self.insist(alive, &ClientRequest::Data(DataRequest::Operate(operate))) {
             Some(Ok(ClientResponse::Written(written))) if (written.acks, written.fallbacks) == (2, 1) => {
                 self.world.count("stood in");

@@ -44,11 +44,17 @@ impl Sim {
             let Some(info) = self.demand_keyspace(node) else { return };
             let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "key".into() };
             let operation = Operation::CounterAdd { by: 1 };
-            let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
+            let operate =
+                Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
             self.demand(node, &ClientRequest::Data(DataRequest::Operate(operate.clone())));
             self.demand(
                 node,
-                &ClientRequest::Data(DataRequest::Get(Get { place: place.clone(), r: None, min_ctx: None })),
+                &ClientRequest::Data(DataRequest::Get(Get {
+                    place: place.clone(),
+                    r: None,
+                    min_ctx: None,
+                    level: None,
+                })),
             );
 
             if is_gone {
@@ -58,7 +64,7 @@ impl Sim {
                 );
                 self.demand_honesty(
                     node,
-                    &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None })),
+                    &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None, level: None })),
                 );
             }
         }
@@ -89,7 +95,7 @@ impl Sim {
             if space.n < 3 || space.r > 2 {
                 continue;
             }
-            let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None };
+            let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None, level: None };
             let floor = self.history.floor(key, None);
             if let Some(ClientResponse::Got(got)) =
                 self.demand(node, &ClientRequest::Data(DataRequest::Get(get.clone())))
@@ -101,13 +107,13 @@ impl Sim {
 
     /// Creates a keyspace, once for both nodes.
     pub(super) fn demand_keyspace(&mut self, node: usize) -> Option<KeyspaceInfo> {
-        self.demand_keyspace_of(node, ReplicationClass { n: 3, r: 0, w: 0 })
+        self.demand_keyspace_of(node, ReplicationClass::new(3, 0, 0))
     }
 
     pub(super) fn demand_keyspace_of(&mut self, node: usize, class: ReplicationClass) -> Option<KeyspaceInfo> {
         let name = KeyspaceName::new("lasting").expect("a name");
         let spec = KeyspaceSpec { class, ..self.scenario.keyspaces[0].1 };
-        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
+        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None });
         let made = match self.insist(node, &create) {
             Some(Err(RequestError::KeyspaceExists { .. })) => {
                 // An open request to a peer can delay the first creation by two seconds. That is longer than a client

@@ -24,7 +24,7 @@ impl Scenario {
         // would take most of the time.
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), with_one_write]);
         for (_, spec) in self.keyspaces.iter_mut() {
-            spec.class = ReplicationClass { n, r, w };
+            spec.class = ReplicationClass::new(n, r, w);
         }
 
         if grows {

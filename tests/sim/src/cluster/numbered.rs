@@ -106,7 +106,8 @@ impl NumberedClients {
         // A lost disk may take a weak write with it.
         let w = (!world.is_risky() && world.dice.percent(20)).then_some(1);
         let quorum = world.dice.percent(30).then_some(writer.spec.quorum());
-        let operate = Box::new(Operate { place: writer.place.clone(), operation, context: None, w, quorum });
+        let operate =
+            Box::new(Operate { place: writer.place.clone(), operation, context: None, w, quorum, level: None });
         let request = ClientRequest::Data(DataRequest::Numbered { operate, number });
         let call = Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
 
@@ -177,7 +178,7 @@ impl Sim {
     pub(super) fn check_numbered(&mut self) {
         for at in 0..self.numbered.writers.len() {
             let NumberedWriter { space, place, .. } = &self.numbered.writers[at];
-            let get = Get { place: place.clone(), r: Some(self.history.spaces[*space].n), min_ctx: None };
+            let get = Get { place: place.clone(), r: Some(self.history.spaces[*space].n), min_ctx: None, level: None };
             let Some((_, got)) = self.read_patiently(get) else { return };
 
             let NumberedClients { writers, attempts } = &self.numbered;

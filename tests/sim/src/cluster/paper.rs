@@ -66,6 +66,7 @@ impl Tale {
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
             name: KeyspaceName::new("app").expect("a name"),
             spec: SPEC,
+            area: None,
         });
         let response = story.sim.insist(0, &create);
         let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
@@ -119,7 +120,7 @@ impl Tale {
     /// Reads the key through a node. Returns its context.
     fn get(&mut self, through: &str) -> EncodedContext {
         let begin = self.talk_len();
-        let get = Get { place: self.key.clone(), r: None, min_ctx: None };
+        let get = Get { place: self.key.clone(), r: None, min_ctx: None, level: None };
         let response = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Get(get)));
         let Some(Ok(ClientResponse::Got(got))) = response else { panic!("{through} does not read: {response:?}") };
         self.sim.run_for(MOMENT);
@@ -200,7 +201,7 @@ impl Tale {
 /// Returns a request that replaces what was `read` by a string.
 fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> Operate {
     let operation = Operation::Replace { value: Value::json(format!("\"{value}\"")) };
-    Operate { place, operation, context: read.cloned(), w: Some(w), quorum: None }
+    Operate { place, operation, context: read.cloned(), w: Some(w), quorum: None, level: None }
 }
 
 /// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to hand off.
@@ -261,7 +262,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mu
 
 /// The year of the Dynamo paper.
 const SEED: u64 = 2007;
-const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 const SPEC: KeyspaceSpec = KeyspaceSpec { class: CLASS, ..USUAL }.with_quorum(QuorumMode::Sloppy);
 /// Number of keys to try. One of them is in a suitable partition.
 const KEYS_MAX: usize = 10_000;

@@ -37,7 +37,7 @@ impl Sim {
         }
 
         for (key, object) in objects.iter().enumerate() {
-            let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None };
+            let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None, level: None };
             let Some((get, got)) = self.read_patiently(get) else { return };
             let floor = self.history.floor(key, get.r);
             if self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got) != *object {
@@ -66,7 +66,7 @@ impl Sim {
 /// Flips a bit of a key in each leaf that has it: in its row, in the ranges that it begins, and in its other entries.
 fn flip_key(disk: &SimDisk, place: &Place) {
     // The position is the same in every partition.
-    let key = RowKey::new(place.partition(ReplicationClass { n: 1, r: 0, w: 0 }), place);
+    let key = RowKey::new(place.partition(ReplicationClass::new(1, 0, 0)), place);
     let position = key.position();
     for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("rows")) {
         let file = disk.bytes(&name);

@@ -263,7 +263,7 @@ fn keyspaces(dice: &mut Dice, nodes: usize) -> Vec<(KeyspaceName, KeyspaceSpec)>
     };
     let spec = |dice: &mut Dice, layout, conflict| {
         let (n, r, w) = dice.pick(classes);
-        KeyspaceSpec { class: ReplicationClass { n, r, w }, layout, kind: KeyspaceKind::merging(conflict), ..USUAL }
+        KeyspaceSpec { class: ReplicationClass::new(n, r, w), layout, kind: KeyspaceKind::merging(conflict), ..USUAL }
     };
     let name = |name: &str| KeyspaceName::new(name).expect("lower-case letters are a name");
     vec![
@@ -357,7 +357,7 @@ impl fmt::Display for Scenario {
         }
 
         for (name, spec) in &self.keyspaces {
-            let ReplicationClass { n, r, w } = spec.class;
+            let ReplicationClass { n, r, w, .. } = spec.class;
             writeln!(f, "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}", spec.layout, spec.kind)?;
         }
         writeln!(f, "  {:?}", self.network)?;

@@ -43,6 +43,7 @@ pub fn add_past_silent_replicas() -> Adds {
     let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
         name: KeyspaceName::new("app").expect("a name"),
         spec: USUAL,
+        area: None,
     });
     let response = sim.insist(COORDINATOR, &create);
     let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
@@ -67,8 +68,10 @@ pub fn add_past_silent_replicas() -> Adds {
         }
     }
 
-    let response =
-        sim.insist(COORDINATOR, &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None })));
+    let response = sim.insist(
+        COORDINATOR,
+        &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None, level: None })),
+    );
     let Some(Ok(ClientResponse::Got(got))) = response else { panic!("no counter: {response:?}") };
     let object = Object::decode(&got.object).expect("nodes send canonical objects");
     adds.shown = object.view(Conflict::Siblings, WallTime(0));
@@ -78,7 +81,7 @@ pub fn add_past_silent_replicas() -> Adds {
 impl Adds {
     fn add(&mut self, sim: &mut Sim, place: &Place) {
         let operation = Operation::CounterAdd { by: 1 };
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
+        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
         let began = sim.world.now;
         match sim.request(COORDINATOR, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2)) {
             Some(Ok(ClientResponse::Written(Written { .. }))) => {}

@@ -107,7 +107,7 @@ impl Stage {
 
     /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for an absent replica.
     pub fn create(&mut self, name: &str, conflict: Conflict) -> KeyspaceId {
-        let class = ReplicationClass { n: 3, r: 1, w: 3 };
+        let class = ReplicationClass::new(3, 1, 3);
         self.create_as(
             name,
             KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL }.with_quorum(QuorumMode::Sloppy),
@@ -116,7 +116,7 @@ impl Stage {
 
     pub fn create_as(&mut self, name: &str, spec: KeyspaceSpec) -> KeyspaceId {
         let name = KeyspaceName::new(name).expect("a name");
-        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
+        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: None }));
         let ClientResponse::Keyspace(info) = response else { panic!("{response:?} to a creation") };
         self.pause(5);
         info.id
@@ -154,7 +154,8 @@ impl Stage {
         key: u32,
         operation: Operation,
     ) -> Result<(), RequestError> {
-        let operate = Operate { place: place(keyspace, key), operation, context: None, w: None, quorum: None };
+        let operate =
+            Operate { place: place(keyspace, key), operation, context: None, w: None, quorum: None, level: None };
         self.response_to(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
     }
 
@@ -205,7 +206,7 @@ impl Stage {
     /// # Errors
     /// The node's response to the last of several attempts.
     pub fn read_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<Object, RequestError> {
-        let get = Get { place: place(keyspace, key), r: None, min_ctx: None };
+        let get = Get { place: place(keyspace, key), r: None, min_ctx: None, level: None };
         let response = self.response_to(node, &ClientRequest::Data(DataRequest::Get(get)))?;
         let ClientResponse::Got(got) = response else { panic!("{response:?} to a read") };
         Ok(Object::decode(&got.object).expect("nodes send canonical objects"))

@@ -135,7 +135,7 @@ impl Story {
         scenario.scrub_period_s = if self.rots { 20 } else { 3_600 };
         let (n, r, w) = self.class;
         for (_, spec) in &mut scenario.keyspaces {
-            (spec.class, spec.kind) = (ReplicationClass { n, r, w }, spec.with_quorum(self.quorum).kind);
+            (spec.class, spec.kind) = (ReplicationClass::new(n, r, w), spec.with_quorum(self.quorum).kind);
         }
     }
 }
@@ -259,7 +259,7 @@ impl Sim {
     }
 
     fn demand_written(&mut self, place: &Place, node: usize, operation: Operation, context: Option<EncodedContext>) {
-        let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None };
+        let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None, level: None };
         let response = self.insist_long(node, &ClientRequest::Data(DataRequest::Operate(operate)));
         if !matches!(response, Some(ClientResponse::Written(_))) {
             self.world.find("story", format!("a write through node {node} fails"));
@@ -268,7 +268,7 @@ impl Sim {
 
     fn demand_refusal(&mut self, place: &Place, node: usize) {
         let operation = Operation::AddSibling { value: Value::json(NOT_ACKNOWLEDGED) };
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
+        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
         let response = self.request(node, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2));
         if matches!(response, Some(Ok(_))) {
             self.world.find("story", format!("node {node} acknowledges a write: {response:?}"));
@@ -282,7 +282,7 @@ impl Sim {
     }
 
     fn demand_got(&mut self, place: &Place, node: usize) -> Option<Got> {
-        let get = Get { place: place.clone(), r: None, min_ctx: None };
+        let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
         match self.insist_long(node, &ClientRequest::Data(DataRequest::Get(get))) {
             Some(ClientResponse::Got(got)) => Some(got),
             Some(_) | None => {
@@ -294,7 +294,7 @@ impl Sim {
 
     /// Reads once; `None` after any error.
     fn try_read(&mut self, place: &Place, node: usize) -> Option<Got> {
-        let get = Get { place: place.clone(), r: None, min_ctx: None };
+        let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
         match self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1)) {
             Some(Ok(ClientResponse::Got(got))) => Some(got),
             Some(_) | None => None,

@@ -50,7 +50,7 @@ impl Sim {
     pub(super) fn write(&self, place: &Place, lives: Option<Duration>) -> ClientRequest {
         let expires_at = lives.map(|time| client_clock(self.world.now + time, 0).wall);
         let operation = Operation::AddSibling { value: Value { expires_at, ..Value::json(VALUE) } };
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
+        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
         ClientRequest::Data(DataRequest::Operate(operate))
     }
 

@@ -209,12 +209,12 @@ pub fn invitation(secret: InvitationSecret, role: &str) -> GroupChange {
 /// Returns a read that a node can serve alone, so that only the check of the group needs other nodes.
 #[must_use]
 pub const fn local_get(place: Place) -> Get {
-    Get { place, r: Some(1), min_ctx: None }
+    Get { place, r: Some(1), min_ctx: None, level: None }
 }
 
 #[must_use]
 pub fn addition(place: Place) -> Operate {
-    Operate { place, operation: Operation::CounterAdd { by: 1 }, context: None, w: None, quorum: None }
+    Operate { place, operation: Operation::CounterAdd { by: 1 }, context: None, w: None, quorum: None, level: None }
 }
 
 #[must_use]

@@ -90,7 +90,7 @@ pub fn run(seed: u64, broken: Option<Rule>) -> Vec<String> {
 impl Model {
     fn new(mut dice: Dice) -> Self {
         let ids = || (0..NODES_COUNT).map(id);
-        let intent = Intent { nodes: ids().map(|node| (node, NodeRole::active("z"))).collect() };
+        let intent = Intent::of(ids().map(|node| (node, NodeRole::active("z"))).collect());
         let stores = ids().map(|node| (node, StoreMark::first(INCARNATION))).collect();
         let rings = Rings::new(&[Layout::new(intent, stores)], None).expect("there is one layout");
 
@@ -264,6 +264,7 @@ impl Model {
             quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),
+            region: "",
         };
         let mut effects = Vec::new();
         self.nodes[node].proposer.handle(around, input, &mut effects);

@@ -138,7 +138,7 @@ impl Users {
         let (place, operation) = (self.keys[key].place.clone(), change.operation.clone());
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
-        let operate = Operate { place, operation, context, w, quorum };
+        let operate = Operate { place, operation, context, w, quorum, level: None };
         self.numbered.push(KeptNumbered { key, grant, number, operate, change, is_acked: false });
         if cluster.dice().percent(85) {
             self.send_numbered(cluster, self.numbered.len() - 1);

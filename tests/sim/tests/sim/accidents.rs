@@ -61,7 +61,7 @@ fn recovers(nodes_count: usize, wiped_count: usize, gone_count: usize) {
     let mut stage = Stage::new(nodes_count);
     let keyspace = stage.create_as("app", USUAL);
     stage.write(keyspace, 0..KEYS_COUNT, None);
-    let others = [("wide", ReplicationClass { n: 5, r: 0, w: 0 }), ("quick", ReplicationClass { n: 3, r: 3, w: 1 })];
+    let others = [("wide", ReplicationClass::new(5, 0, 0)), ("quick", ReplicationClass::new(3, 3, 1))];
     let others = others.map(|(name, class)| stage.create_as(name, KeyspaceSpec { class, ..USUAL }));
 
     let gone = 1 + wiped_count..=wiped_count + gone_count;

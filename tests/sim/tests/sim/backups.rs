@@ -92,6 +92,7 @@ impl BackedUp {
                 r: None,
                 from: None,
                 to: None,
+                level: None,
             };
             self.saved.clear();
             self.save(BackupRequest::Scan { scan, pinned });

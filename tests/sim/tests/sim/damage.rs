@@ -146,7 +146,7 @@ fn damage_that_is_found_during_a_rebuild_does_not_stop_keyspaces_that_merge() {
 
 #[test]
 fn a_single_copy_goes_on_without_a_lost_row_unless_it_is_consistent() {
-    let class = ReplicationClass { n: 1, r: 0, w: 0 };
+    let class = ReplicationClass::new(1, 0, 0);
     let mut stage = Stage::new(1);
     let app = stage.create_as("app", KeyspaceSpec { class, ..USUAL });
     let mut sequence = Sequence { core: stage.create_as("core", KeyspaceSpec { class, ..CONSISTENT }), stage };

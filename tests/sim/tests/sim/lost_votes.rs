@@ -25,7 +25,7 @@ impl Sequences {
     /// Starts so many nodes, each a replica of every sequence, and takes the first numbers after `acts`.
     fn begun_on(n: u8, acts: &[Act]) -> Self {
         let mut stage = Stage::new(n.into());
-        let class = ReplicationClass { n, r: 0, w: 0 };
+        let class = ReplicationClass::new(n, 0, 0);
         let core = stage.create_as("core", KeyspaceSpec { class, ..CONSISTENT });
         let app = stage.create_as("app", KeyspaceSpec { class, ..USUAL });
         stage.write(app, 0..1, None);

@@ -22,7 +22,8 @@ fn after(stage: &mut Stage, acts: &[Act]) {
 
 /// Writes through node 0 with one ack.
 fn write_weakly(stage: &mut Stage, keyspace: KeyspaceId, key: u32, operation: Operation) {
-    let operate = Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None };
+    let operate =
+        Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None, level: None };
     stage.send(0, DataRequest::Operate(operate)).unwrap();
 }
 
@@ -34,8 +35,8 @@ fn shown(stage: &mut Stage, keyspace: KeyspaceId, key: u32) -> View {
 fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
     let mut stage = Stage::new(3);
     let app = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
-    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass { n: 3, r: 1, w: 1 }, ..USUAL });
-    let all = stage.create_as("all", KeyspaceSpec { class: ReplicationClass { n: 3, r: 1, w: 3 }, ..USUAL });
+    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass::new(3, 1, 1), ..USUAL });
+    let all = stage.create_as("all", KeyspaceSpec { class: ReplicationClass::new(3, 1, 3), ..USUAL });
     let put = |field: u32| (vec![format!("f{field}")], Operation::Put { value: Value::json("true") });
     let fields = Operation::Patch(Patch::new((0..250).map(put).collect()).unwrap());
 
@@ -47,10 +48,18 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
         write_weakly(&mut stage, app, 0, ADD);
         stage.operate(0, one, 0, ADD).unwrap();
         stage.read_through(0, one, 0).unwrap();
-        let operate =
-            Operate { place: Stage::place(all, key), operation: ADD, context: None, w: Some(1), quorum: None };
+        let operate = Operate {
+            place: Stage::place(all, key),
+            operation: ADD,
+            context: None,
+            w: Some(1),
+            quorum: None,
+            level: None,
+        };
         stage.send(0, DataRequest::Numbered { operate: Box::new(operate), number: 1 }).unwrap();
-        stage.send(0, DataRequest::Get(Get { place: Stage::place(app, 0), r: Some(1), min_ctx: None })).unwrap();
+        stage
+            .send(0, DataRequest::Get(Get { place: Stage::place(app, 0), r: Some(1), min_ctx: None, level: None }))
+            .unwrap();
     }
     let alone = stage.status(0);
     assert!(alone.serves_relaxed && alone.serving.is_err());
@@ -96,7 +105,7 @@ fn two_restarted_nodes_of_five_take_sloppy_writes_but_no_strict_ones_and_do_not_
 #[test]
 fn sloppy_writes_without_a_session_or_a_primary_count_once_and_share_an_actor() {
     let mut stage = Stage::new(3);
-    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..USUAL };
+    let spec = KeyspaceSpec { class: ReplicationClass::new(1, 1, 1), ..USUAL };
     let app = stage.create_as("app", spec.with_quorum(QuorumMode::Sloppy));
     for acts in [&[Crash(1), Crash(2)][..], RESTART] {
         after(&mut stage, acts);

@@ -50,14 +50,17 @@ fn every_node_patches_and_replaces_a_document_without_a_context() {
 #[test]
 fn a_delete_or_whole_write_is_refused_if_too_few_replicas_are_alive_for_its_read() {
     let mut stage = Stage::new(3);
-    let keyspace = stage.create_as("app", KeyspaceSpec { class: ReplicationClass { n: 3, r: 3, w: 2 }, ..USUAL });
-    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass { n: 3, r: 3, w: 1 }, ..USUAL });
+    let keyspace = stage.create_as("app", KeyspaceSpec { class: ReplicationClass::new(3, 3, 2), ..USUAL });
+    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass::new(3, 3, 1), ..USUAL });
     stage.act(Act::Lose(2));
     stage.pause(30);
 
     for operation in [Operation::Delete, creation()] {
         stage.operate(0, one, 0, operation.clone()).unwrap();
-        assert_eq!(stage.operate(0, keyspace, 0, operation), Err(RequestError::Unavailable { replied: 2, needed: 3 }));
+        assert_eq!(
+            stage.operate(0, keyspace, 0, operation),
+            Err(RequestError::Unavailable { replied: 2, needed: 3, region: None })
+        );
     }
     assert_eq!(stage.write_through(0, keyspace, 1), Ok(()));
 }

@@ -176,7 +176,7 @@ fn a_combination_of_two_writes_is_found() -> bool {
     let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };
     let operation = Operation::MapUpdate { field: "a".into(), operation: Box::new(put) };
     let place = Place { keyspace: replicas.keyspace, collection: "room".into(), key: "x".into() };
-    let operate = Operate { place, operation, context: None, w: None, quorum: None };
+    let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
     replicas.stage.send(0, DataRequest::Operate(operate)).unwrap();
     replicas.stage.act(Act::Boot(1));
     replicas.stage.pause(30);
@@ -257,7 +257,7 @@ fn without_read_quorum(mode: QuorumMode) -> (Stage, KeyspaceId) {
 
 fn addition(place: Place) -> Operate {
     let operation = Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 1 }.into() };
-    Operate { place, operation, context: None, w: None, quorum: None }
+    Operate { place, operation, context: None, w: None, quorum: None, level: None }
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn each_kind_of_write_and_its_repetition_end_with_a_read_only_in_the_scope_of_th
     for collection in ["room", "hall"] {
         let operate = |key| addition(Place { keyspace, collection: collection.into(), key });
         let Operate { place, operation, .. } = operate("copy".into());
-        let on_copy = OperateOnCopy { place, operation, seen: None, contexts: Vec::new(), offline: None };
+        let on_copy = OperateOnCopy { place, operation, seen: None, contexts: Vec::new(), offline: None, level: None };
         // The node turns this into a bound write, as sessions and browsers send them.
         let numbered = DataRequest::Numbered { operate: Box::new(operate("numbered".into())), number: 1 };
         for request in [

@@ -40,7 +40,12 @@ fn list(keyspace: KeyspaceId, user: &str, number: usize) -> Place {
 }
 
 fn operate(stage: &mut Stage, node: usize, place: Place, operation: Operation) -> Result<(), RequestError> {
-    stage.send(node, DataRequest::Operate(Operate { place, operation, context: None, w: None, quorum: None })).map(drop)
+    stage
+        .send(
+            node,
+            DataRequest::Operate(Operate { place, operation, context: None, w: None, quorum: None, level: None }),
+        )
+        .map(drop)
 }
 
 #[test]
@@ -132,7 +137,7 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
     stage.decide(2, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
 
     // Some of these keys have no primary left that could check them.
-    let class = ReplicationClass { n: 1, r: 1, w: 1 };
+    let class = ReplicationClass::new(1, 1, 1);
     let app = stage.create_as("app", KeyspaceSpec { class, ..USUAL }.with_quorum(QuorumMode::Sloppy));
     set(&mut stage, 0, "app", Some(0));
     stage.act(Act::Lose(2));

@@ -26,7 +26,7 @@ fn keys(stage: &mut Stage, mut scan: Scan) -> Vec<Bytes> {
 }
 
 fn operate(stage: &mut Stage, place: Place, operation: Operation) {
-    let operate = Operate { place, operation, context: None, w: None, quorum: None };
+    let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
     stage.send(1, DataRequest::Operate(operate)).expect("a quorum runs");
 }
 

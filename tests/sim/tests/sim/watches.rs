@@ -60,7 +60,19 @@ fn one_copy_of_a_large_object_moves_for_a_watch_or_a_scan_at_a_node_without_it()
 
     let scope = ScanScope::Partition(Stage::place(app, 0).partition(LWW.class).index);
     let (prefix, (cursor, r, from, to)) = (Bytes::new(), Default::default());
-    let scan = Scan { keyspace: app, scope, prefix, cursor, reverse: false, limit: 10, values: true, r, from, to };
+    let scan = Scan {
+        keyspace: app,
+        scope,
+        prefix,
+        cursor,
+        reverse: false,
+        limit: 10,
+        values: true,
+        r,
+        from,
+        to,
+        level: None,
+    };
     let mut copies_count = 0;
     for node in 0..4 {
         let [_, _, bytes] = stage.traffic(|stage| {

@@ -20,8 +20,10 @@ use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
+use shoal_protocol::region::Area;
 use shoal_protocol::time::{Hlc, Instant, Now};
 
+use super::areas::AreaClaim;
 use super::keyspaces::{KeyspaceRecord, Marker, day_of};
 use super::majority::MajorityWait;
 use super::peers::MetadataPeers;
@@ -33,6 +35,7 @@ pub enum KeyspaceCommand {
     Create {
         name: KeyspaceName,
         spec: KeyspaceSpec,
+        area: Option<Area>,
     },
     /// Change the settings that can be changed.
     Set {
@@ -72,7 +75,7 @@ struct PendingChange {
 
 #[derive(Clone, Debug)]
 enum ChangeStage {
-    Propose,
+    Propose(AreaClaim),
     Establish,
     Set { change: KeyspaceChange, marker: Marker },
     Drop,
@@ -84,7 +87,7 @@ impl PendingChange {
         let record = state.keyspaces.records.get(&self.info.id);
         state.is_dropped(self.info.id)
             || match &self.step {
-                ChangeStage::Propose => record.is_some(),
+                ChangeStage::Propose(_) => record.is_some(),
                 ChangeStage::Establish => record.is_some_and(|record| record.is_established),
                 ChangeStage::Set { change, marker } => record.is_some_and(|record| record.has(*change, *marker)),
                 ChangeStage::Drop => false,
@@ -102,17 +105,17 @@ impl PendingChange {
             ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
             // The majority must store a proposal before it settles a later day. Otherwise a node could move the horizon without
             // the record, and drop its id as unused. `state` includes the states with which the majority has responded.
-            ChangeStage::Propose if state.stability.latest_settled() > day_of(id) => {
+            ChangeStage::Propose(_) if state.stability.latest_settled() > day_of(id) => {
                 state.keyspaces.drop(id);
                 Some(Err(self.wait.unavailable(state)))
             }
-            ChangeStage::Propose | ChangeStage::Establish | ChangeStage::Set { .. } if state.is_dropped(id) => {
+            ChangeStage::Propose(_) | ChangeStage::Establish | ChangeStage::Set { .. } if state.is_dropped(id) => {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
-            ChangeStage::Establish | ChangeStage::Set { .. } => {
-                stored?.map(|()| state.keyspaces.records.get(&id).map(|record| record.info(id))).transpose()
-            }
-            ChangeStage::Propose => {
+            ChangeStage::Establish | ChangeStage::Set { .. } => stored?
+                .map(|()| state.keyspaces.records.get(&id).map(|record| record.info(id, &state.intent())))
+                .transpose(),
+            ChangeStage::Propose(ref claim) => {
                 let outcome = self.rivalry(state, now >= self.wait.deadline);
                 if let Rivalry::Lost = outcome {
                     state.keyspaces.drop(id);
@@ -123,6 +126,14 @@ impl PendingChange {
                     return Some(Err(self.wait.unavailable(state)));
                 }
                 if matches!(outcome, Rivalry::Alone) && stored == Some(Ok(())) {
+                    match state.settle_claim(&self.info, claim) {
+                        Ok(true) => {}
+                        Ok(false) => return None,
+                        Err(error) => {
+                            state.keyspaces.drop(id);
+                            return Some(Err(error));
+                        }
+                    }
                     state.keyspaces.establish(id);
                     self.step = ChangeStage::Establish;
                     self.wait.stores.clear();
@@ -203,7 +214,9 @@ impl Changes {
         self.hlc = self.hlc.max(state.keyspaces.newest_hlc()).next(now.wall);
         let marker = Marker(self.hlc, self.store);
         let started = match change.command {
-            KeyspaceCommand::Create { name, spec } => self.create(name, spec, state, rng),
+            KeyspaceCommand::Create { name, spec, area } => {
+                prepare(&name, spec, area, self.hlc, state).and_then(|new| self.create(name, new, state, rng))
+            }
             KeyspaceCommand::Set { name, change } => set(name, change, marker, state),
             KeyspaceCommand::Drop { name } => drop_all(name, state),
         };
@@ -212,7 +225,7 @@ impl Changes {
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
                 let wait = WAIT_FOR_ALL_MAX.min(change.deadline.since(now.instant) / 2);
-                let for_all_until = (!matches!(step, ChangeStage::Propose)).then_some(now.instant + wait);
+                let for_all_until = (!matches!(step, ChangeStage::Propose(_))).then_some(now.instant + wait);
                 let wait = MajorityWait { deadline: change.deadline, for_all_until, stores: BTreeMap::new() };
                 self.pending.push(PendingChange { request: change.request, wait, info, step, has_response: false });
                 None
@@ -287,7 +300,7 @@ impl Changes {
     /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,
     /// but it is not absent, either.
     pub(super) fn check_established(&self, name: &KeyspaceName, state: &MetadataState) -> Result<(), RequestError> {
-        let is_new = |step: &ChangeStage| matches!(step, ChangeStage::Propose | ChangeStage::Establish);
+        let is_new = |step: &ChangeStage| matches!(step, ChangeStage::Propose(_) | ChangeStage::Establish);
         let spreading = self.pending.iter().find(|pending| pending.info.name == *name && is_new(&pending.step));
         spreading.map_or(Ok(()), |pending| Err(pending.wait.unavailable(state)))
     }
@@ -295,23 +308,19 @@ impl Changes {
     fn create(
         &mut self,
         name: KeyspaceName,
-        spec: KeyspaceSpec,
+        new: NewKeyspace,
         state: &mut MetadataState,
         rng: &mut ChaCha8Rng,
     ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
-        let spec = spec.with_ttl(spec.ttl_s().or(spec.ttl_max_s()));
-        check(&name, &spec)?;
-        if !state.keyspaces.named(&name).is_empty() {
-            return Err(RequestError::KeyspaceExists { name });
-        }
+        let NewKeyspace { spec, claim } = new;
         let is_delete_wins = spec.conflict() == Conflict::DeleteWins;
         let last = &mut self.last_ids[usize::from(is_delete_wins)];
         let id = state.keyspaces.unused_id(*last, state.stability.today, is_delete_wins, rng)?;
         *last = Some(id);
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
-        let info = record.info(id);
+        let info = record.info(id, &state.intent());
         state.keyspaces.records.insert(id, record);
-        Ok((info, Some(ChangeStage::Propose)))
+        Ok((info, Some(ChangeStage::Propose(claim))))
     }
 
     /// Returns proposals that this store made before a restart. No caller waits for them, and only this store
@@ -323,6 +332,28 @@ impl Changes {
         let records = state.keyspaces.records.iter();
         records.filter(|(id, record)| is_mine(record) && !is_pending(id)).map(|(&id, _)| id).collect()
     }
+}
+
+/// The checked settings of a keyspace that will be proposed.
+struct NewKeyspace {
+    spec: KeyspaceSpec,
+    claim: AreaClaim,
+}
+
+fn prepare(
+    name: &KeyspaceName,
+    spec: KeyspaceSpec,
+    area: Option<Area>,
+    hlc: Hlc,
+    state: &MetadataState,
+) -> Result<NewKeyspace, RequestError> {
+    let mut spec = spec.with_ttl(spec.ttl_s().or(spec.ttl_max_s()));
+    check(name, &spec)?;
+    if !state.keyspaces.named(name).is_empty() {
+        return Err(RequestError::KeyspaceExists { name: name.clone() });
+    }
+    let claim = state.claim_area(&mut spec, area, hlc)?;
+    Ok(NewKeyspace { spec, claim })
 }
 
 fn set(
@@ -337,7 +368,7 @@ fn set(
         let reason = "a consistent keyspace has neither `quorum` nor `ttl`; use a lease for a value that must expire";
         return Err(RequestError::BadRequest { reason: reason.into() });
     };
-    check(&info.name, &spec)?;
+    check(&info.name, &KeyspaceSpec { level: change.level.unwrap_or(spec.level), ..spec })?;
     if change == KeyspaceChange::default() {
         return Ok((info, None));
     }
@@ -351,7 +382,8 @@ fn drop_all(
     name: KeyspaceName,
     state: &mut MetadataState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
-    let found: Vec<KeyspaceInfo> = state.keyspaces.named(&name).into_iter().map(|(id, r)| r.info(id)).collect();
+    let found: Vec<KeyspaceInfo> =
+        state.keyspaces.named(&name).into_iter().map(|(id, r)| r.info(id, &state.intent())).collect();
     let established = state.keyspace_by_name(&name);
     let info = established.or_else(|| found.first().cloned()).ok_or(RequestError::UnknownKeyspace { name })?;
     for keyspace in found {
@@ -370,6 +402,8 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
         "`r` and `w` must not exceed `n` (0 means a majority)"
     } else if spec.kind.has_votes() && (class.r, class.w) != (0, 0) {
         "a consistent keyspace always needs a majority of its replicas, so `r` and `w` cannot be set"
+    } else if spec.kind.has_votes() && !spec.level.is_local() {
+        "a consistent keyspace is linearizable in all regions, so `level` cannot be set"
     } else if spec.ttl_s() == Some(0) {
         "`ttl` must be at least 1"
     } else if spec.ttl_max_s().is_some() && spec.conflict() != Conflict::Lww {

@@ -82,7 +82,9 @@ impl Copies {
 
     /// Replaces the durable copy and computes the cached values.
     pub(super) fn show(&mut self, version: u64, durable: MetadataState, encoded: EncodedState) {
-        if encoded.schema.fingerprint != self.encoded.schema.fingerprint {
+        let active = durable.active();
+        // Keyspaces show their areas, which are in the layouts.
+        if encoded.schema.fingerprint != self.encoded.schema.fingerprint || active != self.active {
             self.keyspaces = durable.keyspaces();
             self.indexes = durable.keyspaces.records.iter().map(|(id, one)| (*id, one.indexes.indexes())).collect();
         }
@@ -90,7 +92,7 @@ impl Copies {
         self.encoded = encoded;
         self.view = durable.view();
         self.founded = durable.founding.formed().cloned();
-        self.active = durable.active();
+        self.active = active;
         self.store_generations = durable.store_generations();
         (self.durable, self.durable_version) = (durable, version);
     }

@@ -18,6 +18,7 @@ use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
+use shoal_protocol::region::Level;
 use shoal_protocol::time::{Hlc, WallTime};
 
 use super::credentials::Credentials;
@@ -102,6 +103,7 @@ struct WireRecord {
     ttl_s: (Option<u32>, Hlc, Actor),
     indexes: IndexTable,
     quotas: QuotaTable,
+    level: (Level, Hlc, Actor),
 }
 
 /// Another state with its encoding. If it has the same schema, that is neither encoded nor decoded again.
@@ -296,6 +298,7 @@ impl From<&KeyspaceRecord> for WireRecord {
             ttl_s: (record.ttl_s.val, record.ttl_s.marker.0, record.ttl_s.marker.1),
             indexes: record.indexes.clone(),
             quotas: record.quotas.clone(),
+            level: (record.level.val, record.level.marker.0, record.level.marker.1),
         }
     }
 }
@@ -314,6 +317,7 @@ impl From<WireRecord> for KeyspaceRecord {
             ttl_s: LWWReg { val: ttl_s.0, marker: Marker(ttl_s.1, ttl_s.2) },
             indexes: wire.indexes,
             quotas: wire.quotas,
+            level: LWWReg { val: wire.level.0, marker: Marker(wire.level.1, wire.level.2) },
         }
     }
 }

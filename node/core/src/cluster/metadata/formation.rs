@@ -166,12 +166,12 @@ impl Formation {
     }
 
     fn first_layout(&self, peers: &MetadataPeers) -> Layout {
-        let mut intent = Intent::default();
+        let mut nodes = BTreeMap::new();
         let mut stores = BTreeMap::new();
         for (node, role, store) in self.members(peers) {
-            intent.nodes.insert(node, role);
+            nodes.insert(node, role);
             stores.insert(node, StoreMark::first(store));
         }
-        Layout::new(intent, stores)
+        Layout::new(Intent::first(nodes), stores)
     }
 }

@@ -129,7 +129,7 @@ mod tests {
 
     /// Adds a proposal with these nodes; each store has the number of its node.
     fn propose(founding: &mut Founding, round: u32, nodes: &[u64]) -> ProposalId {
-        let intent = Intent { nodes: nodes.iter().map(|&n| (NodeId(n), NodeRole::active("z"))).collect() };
+        let intent = Intent::of(nodes.iter().map(|&n| (NodeId(n), NodeRole::active("z"))).collect());
         let layout = Layout::new(intent, nodes.iter().map(|&n| (NodeId(n), StoreMark::first(Actor(n)))).collect());
         let proposal = Proposal { round, layout, keys: ClusterKeys::draw(&mut ChaCha8Rng::from_seed([0; 32])) };
         let id = proposal.id();

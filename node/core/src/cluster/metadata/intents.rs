@@ -19,8 +19,9 @@ use shoal_protocol::cluster::RoleChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, NodeId, RequestId};
-use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
+use shoal_protocol::layout::{AreaRecord, Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
 use shoal_protocol::quota::QuotaScope;
+use shoal_protocol::region::Area;
 use shoal_protocol::time::{Instant, WallTime};
 
 use super::indexes::{IndexChange, IndexCommand};
@@ -49,6 +50,13 @@ pub enum IntentCommand {
     },
     /// Let these replacement stores go on with the data that is left.
     AcceptLoss(Vec<Actor>),
+    SetArea(Area),
+    /// Put the nodes without a region into this one.
+    NameRegion(String),
+    /// Take a region out of all areas, and let its nodes leave.
+    RemoveRegion(String),
+    /// The same for a region whose stores are lost, as in `GiveUp`.
+    GiveUpRegion(String),
     Register(Credential),
     SetLimits(String, LimitsChange),
     /// Replace the access policy by this JSON text.
@@ -74,6 +82,9 @@ impl IntentCommand {
             Self::Set { .. }
                 | Self::Remove(_)
                 | Self::Commit
+                | Self::SetArea(_)
+                | Self::NameRegion(_)
+                | Self::RemoveRegion(_)
                 | Self::SetLimits(..)
                 | Self::SetPolicy(_)
                 | Self::SetRepairRate(_)
@@ -150,9 +161,10 @@ impl PendingIntent {
 /// What a state must contain so that the change counts as stored.
 #[derive(Clone, Debug)]
 enum Sought {
-    /// The roles of these nodes, at this revision or a later one.
+    /// These roles and areas, at this revision or a later one.
     Roles {
         revisions: BTreeMap<NodeId, u32>,
+        areas: BTreeMap<u8, AreaRecord>,
         staged: bool,
     },
     /// The credential, registered or already revoked.
@@ -182,8 +194,8 @@ impl Sought {
     }
 
     fn is_in(&self, state: &MetadataState) -> bool {
-        let (revisions, staged) = match self {
-            Self::Roles { revisions, staged } => (revisions, *staged),
+        let (revisions, areas, staged) = match self {
+            Self::Roles { revisions, areas, staged } => (revisions, areas, *staged),
             Self::Limits(name, revision) => return state.credentials.limits_of(name).0 >= *revision,
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
             Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
@@ -204,6 +216,9 @@ impl Sought {
             published.map(|role| role.revision).max(staged.map(|role| role.revision))
         };
         revisions.iter().all(|(node, wanted)| revision(node).is_some_and(|known| known >= *wanted))
+            && areas.iter().all(|(number, wanted)| {
+                target.as_ref().and_then(|target| target.intent().areas.get(number)) >= Some(wanted)
+            })
     }
 }
 
@@ -330,7 +345,7 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
                 may_leave(node, state)?;
             }
             let roles = BTreeMap::from([(node, changed(node, change, state, peers)?)]);
-            assign(roles, if staged { When::AtCommit } else { When::Now }, state)
+            assign(Intent::of(roles), if staged { When::AtCommit } else { When::Now }, state)
         }
         IntentCommand::Remove(node) => {
             may_leave(node, state)?;
@@ -340,7 +355,11 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         IntentCommand::Commit if state.staged().is_empty() => {
             Err(refused("nothing is staged; see `shoal cluster plan`"))
         }
-        IntentCommand::Commit => assign(state.staged().clone(), When::Now, state),
+        IntentCommand::Commit => assign(Intent::of(state.staged().clone()), When::Now, state),
+        IntentCommand::SetArea(area) => assign(state.area_change(area)?, When::Now, state),
+        IntentCommand::NameRegion(region) => assign(state.region_naming(&region)?, When::Now, state),
+        IntentCommand::RemoveRegion(region) => assign(state.region_removal(&region)?, When::Now, state),
+        IntentCommand::GiveUpRegion(region) => give_up_region(&region, state),
         IntentCommand::AcceptLoss(stores) if stores.is_empty() => Err(refused("there is no loss to accept")),
         IntentCommand::AcceptLoss(stores) => {
             state.losses.accepted.extend(&stores);
@@ -358,6 +377,17 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
     }
 }
 
+fn give_up_region(region: &str, state: &mut MetadataState) -> Result<Sought, RequestError> {
+    let change = state.region_removal(region)?;
+    let gone: Vec<Actor> = change.nodes.keys().filter_map(|node| state.incarnation(*node)).collect();
+    assign(change.clone(), When::Unconditionally, state)?;
+    for (node, role) in change.nodes {
+        state.stability.release(node, role.revision);
+    }
+    state.given_up.extend(&gone);
+    Ok(Sought::GivenUp(gone))
+}
+
 /// Publishes a layout without these nodes, and releases them from tombstone GC.
 fn remove(
     nodes: &[NodeId],
@@ -369,30 +399,33 @@ fn remove(
     for &node in nodes {
         roles.insert(node, changed(node, RoleChange { leaving: Some(true), ..RoleChange::default() }, state, peers)?);
     }
-    let sought = assign(roles.clone(), when, state)?;
+    let sought = assign(Intent::of(roles.clone()), when, state)?;
     for (node, role) in roles {
         state.stability.release(node, role.revision);
     }
     Ok(sought)
 }
 
-/// Stages or publishes roles.
-fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut MetadataState) -> Result<Sought, RequestError> {
+/// Stages roles, or publishes roles and areas.
+fn assign(change: Intent, when: When, state: &mut MetadataState) -> Result<Sought, RequestError> {
     let staged = when == When::AtCommit;
-    let meant = state.target().map(|target| target.intent().join(&Intent { nodes: roles.clone() }));
+    let meant = state.target().map(|target| target.intent().join(&change));
     if !staged && meant.is_none_or(|meant| meant.holders().is_empty()) {
         return Err(refused("no node would be left to hold data; add a node first"));
     }
-    let revisions = roles.iter().map(|(&node, role)| (node, role.revision)).collect();
-    let sought = Sought::Roles { revisions, staged };
+    if when == When::Now {
+        state.check_areas_keep_members(&change)?;
+    }
+    let revisions = change.nodes.iter().map(|(&node, role)| (node, role.revision)).collect();
+    let sought = Sought::Roles { revisions, areas: change.areas.clone(), staged };
     if sought.is_in(state) {
         // The state already has these roles, but a majority must still confirm them.
     } else if staged {
-        for (node, role) in roles {
+        for (node, role) in change.nodes {
             _ = state.stage(node, role);
         }
     } else if when == When::Unconditionally || state.may_publish() {
-        state.publish(roles, |_| false);
+        state.publish(&change, |_| false);
     } else {
         return Err(refused("too many layout changes are in progress; wait until one has finished"));
     }
@@ -430,6 +463,7 @@ fn changed(
         weight: weight.unwrap_or(role.weight),
         state: leaving.map_or(role.state, state_of),
         revision: role.revision,
+        region: role.region.clone(),
     };
     if known.is_some_and(|known| known.means(&changed)) {
         return Ok(changed);

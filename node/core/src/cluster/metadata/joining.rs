@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::id::NodeId;
-use shoal_protocol::layout::NodeRole;
+use shoal_protocol::layout::{Intent, NodeRole};
 use shoal_protocol::time::Instant;
 
 use super::peers::MetadataPeers;
@@ -46,7 +46,7 @@ impl FromStr for JoinMode {
 #[derive(Clone, Debug)]
 pub(super) struct Joining {
     node: NodeId,
-    role: NodeRole,
+    pub(super) role: NodeRole,
     mode: JoinMode,
     /// Since when there are new nodes.
     since: Option<Instant>,
@@ -76,7 +76,7 @@ impl Joining {
         }
         // If too many layouts are active now, the next attempt follows after another `GATHER`.
         self.since = Some(now);
-        state.may_publish() && state.publish(changes, |_| false)
+        state.may_publish() && state.publish(&Intent::of(changes), |_| false)
     }
 
     /// Returns the new nodes, if this node is the one to accept them.

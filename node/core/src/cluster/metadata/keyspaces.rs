@@ -18,6 +18,8 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ReplicationClass};
+use shoal_protocol::layout::Intent;
+use shoal_protocol::region::Level;
 use shoal_protocol::time::{Day, Hlc};
 use shoal_storage::DroppedKeyspaces;
 
@@ -31,13 +33,14 @@ pub(super) struct Marker(pub(super) Hlc, pub(super) Actor);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyspaceRecord {
     pub(super) name: KeyspaceName,
-    /// The settings at creation. The registers below replace `quorum` and `ttl_s`.
+    /// The settings at creation. The registers below replace `level`, `quorum` and `ttl_s`.
     pub(super) created_as: KeyspaceSpec,
     pub(super) creator: NodeId,
     pub(super) created: Marker,
     pub(super) is_established: bool,
     pub(super) quorum: LWWReg<QuorumMode, Marker>,
     pub(super) ttl_s: LWWReg<Option<u32>, Marker>,
+    pub(super) level: LWWReg<Level, Marker>,
     pub(super) indexes: IndexTable,
     pub(super) quotas: QuotaTable,
 }
@@ -52,19 +55,28 @@ impl KeyspaceRecord {
             is_established: false,
             quorum: LWWReg { val: spec.quorum(), marker: created },
             ttl_s: LWWReg { val: spec.ttl_s(), marker: created },
+            level: LWWReg { val: spec.level, marker: created },
             indexes: IndexTable::default(),
             quotas: QuotaTable::default(),
         }
     }
 
-    pub(super) fn info(&self, id: KeyspaceId) -> KeyspaceInfo {
+    pub(super) fn info(&self, id: KeyspaceId, intent: &Intent) -> KeyspaceInfo {
         let spec = self.created_as.changed(self.quorum.val, self.ttl_s.val).unwrap_or(self.created_as);
-        KeyspaceInfo { id, name: self.name.clone(), spec }
+        KeyspaceInfo {
+            id,
+            name: self.name.clone(),
+            spec: KeyspaceSpec { level: self.level.val, ..spec },
+            area: intent.area(spec.class.area).cloned(),
+        }
     }
 
     pub(super) fn set(&mut self, change: KeyspaceChange, marker: Marker) {
         if let Some(quorum) = change.quorum {
             self.quorum.update(quorum, marker);
+        }
+        if let Some(level) = change.level {
+            self.level.update(level, marker);
         }
         if let Some(ttl_s) = change.ttl_s {
             self.ttl_s.update(ttl_s, marker);
@@ -75,12 +87,14 @@ impl KeyspaceRecord {
     pub(super) fn has(&self, change: KeyspaceChange, marker: Marker) -> bool {
         (change.quorum.is_none() || self.quorum.marker >= marker)
             && (change.ttl_s.is_none() || self.ttl_s.marker >= marker)
+            && (change.level.is_none() || self.level.marker >= marker)
     }
 
     fn join(&mut self, other: &Self) {
         self.is_established |= other.is_established;
         self.quorum.merge(other.quorum.clone());
         self.ttl_s.merge(other.ttl_s.clone());
+        self.level.merge(other.level.clone());
         self.indexes.join(&other.indexes);
         self.quotas.join(&other.quotas);
     }
@@ -167,8 +181,8 @@ impl KeyspaceTable {
     }
 
     /// Returns the keyspaces that clients can use.
-    pub(super) fn established(&self) -> BTreeMap<KeyspaceId, KeyspaceInfo> {
-        self.records.iter().filter(|(_, r)| r.is_established).map(|(&id, r)| (id, r.info(id))).collect()
+    pub(super) fn established(&self, intent: &Intent) -> BTreeMap<KeyspaceId, KeyspaceInfo> {
+        self.records.iter().filter(|(_, r)| r.is_established).map(|(&id, r)| (id, r.info(id, intent))).collect()
     }
 
     /// Returns the replication classes of all records.
@@ -178,7 +192,7 @@ impl KeyspaceTable {
 
     /// Returns the latest clock reading in any marker.
     pub(super) fn newest_hlc(&self) -> Hlc {
-        let readings = self.records.values().flat_map(|r| [r.created, r.quorum.marker, r.ttl_s.marker]);
+        let readings = self.records.values().flat_map(|r| [r.created, r.quorum.marker, r.ttl_s.marker, r.level.marker]);
         readings.map(|marker| marker.0).max().unwrap_or_default()
     }
 }

@@ -81,11 +81,11 @@ impl MetadataState {
         self.active().len() < ACTIVE_MAX
     }
 
-    /// Publishes a layout with these roles. For new nodes, and for nodes selected by `named`, it names the
+    /// Publishes a layout with these roles and areas. For new nodes, and for nodes selected by `named`, it names the
     /// newest store; for others it keeps the store that the target names. Returns whether the layout is new.
-    pub(super) fn publish(&mut self, changes: BTreeMap<NodeId, NodeRole>, named: impl Fn(NodeId) -> bool) -> bool {
+    pub(super) fn publish(&mut self, changes: &Intent, named: impl Fn(NodeId) -> bool) -> bool {
         let Some(target) = self.target() else { return false };
-        let intent = target.intent().join(&Intent { nodes: changes });
+        let intent = target.intent().join(changes);
         let newest = |node: NodeId| self.store_generation(node).map(|store| store.mark());
         let is_named = |node: &NodeId| !target.stores().contains_key(node) || named(*node);
         let stores = intent.nodes.keys().copied().filter(is_named).filter_map(|node| Some((node, newest(node)?)));
@@ -118,7 +118,7 @@ impl MetadataState {
     /// Stages a node's role until an operator commits it. Returns whether the state changed.
     pub(super) fn stage(&mut self, node: NodeId, role: NodeRole) -> bool {
         let before = self.staged.clone();
-        self.staged = Intent { nodes: BTreeMap::from([(node, role)]) }.join(&before);
+        self.staged = Intent::of(BTreeMap::from([(node, role)])).join(&before);
         self.prune();
         self.staged != before
     }

@@ -37,6 +37,6 @@ impl MajorityWait {
     /// Returns the error for a request that has had no effect.
     pub(super) fn unavailable(&self, state: &MetadataState) -> RequestError {
         let (replied, needed) = state.majority(&self.stores);
-        RequestError::Unavailable { replied: saturating_u8(replied), needed: saturating_u8(needed) }
+        RequestError::Unavailable { replied: saturating_u8(replied), needed: saturating_u8(needed), region: None }
     }
 }

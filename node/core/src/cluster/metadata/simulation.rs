@@ -6,6 +6,7 @@
 //! restart. Then all faults end.
 //! Checked at every step: no two formed layouts are ever visible, on one node or on different ones.
 
+mod areas;
 mod formation;
 mod indexes;
 mod intents;

@@ -184,18 +184,26 @@ impl MetadataState {
     /// Returns the established keyspaces, by id.
     #[must_use]
     pub fn keyspaces(&self) -> BTreeMap<KeyspaceId, KeyspaceInfo> {
-        self.keyspaces.established()
+        self.keyspaces.established(&self.intent())
     }
 
     /// Returns the keyspace with this name; the oldest one if several are established.
     #[must_use]
     pub fn keyspace_by_name(&self, name: &KeyspaceName) -> Option<KeyspaceInfo> {
-        self.keyspaces.named(name).into_iter().find(|(_, r)| r.is_established).map(|(id, record)| record.info(id))
+        self.keyspaces
+            .named(name)
+            .into_iter()
+            .find(|(_, r)| r.is_established)
+            .map(|(id, record)| record.info(id, &self.intent()))
     }
 
     #[must_use]
     pub fn keyspace_by_id(&self, id: KeyspaceId) -> Option<KeyspaceInfo> {
-        self.keyspaces.records.get(&id).filter(|record| record.is_established).map(|record| record.info(id))
+        self.keyspaces
+            .records
+            .get(&id)
+            .filter(|record| record.is_established)
+            .map(|record| record.info(id, &self.intent()))
     }
 
     /// Returns whether the keyspace was dropped, or withdrawn during its creation. So are unused ids from before the horizon.
@@ -278,6 +286,7 @@ mod tests {
     use shoal_protocol::client::{KeyspaceChange, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
     use shoal_protocol::layout::NodeRole;
     use shoal_protocol::object::Conflict;
+    use shoal_protocol::region::Level;
     use shoal_protocol::time::Hlc;
 
     use super::super::founding::Proposal;
@@ -311,7 +320,7 @@ mod tests {
             (0, _) => {
                 let roles = (1..=me).map(|id| (NodeId(id), NodeRole::active("z"))).collect();
                 let layout = Layout::new(
-                    Intent { nodes: roles },
+                    Intent::of(roles),
                     (1..=me).map(|id| (NodeId(id), StoreMark::first(Actor(id)))).collect(),
                 );
                 let proposal = Proposal { round: rng.next_u32() % 2, layout, keys: ClusterKeys::draw(rng) };
@@ -335,7 +344,11 @@ mod tests {
             (3, Some(id)) => state.keyspaces.establish(id),
             (4, Some(id)) => state.keyspaces.drop(id),
             (5, Some(id)) => {
-                let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(step as u32 + 1)) };
+                let change = KeyspaceChange {
+                    quorum: Some(QuorumMode::Sloppy),
+                    ttl_s: Some(Some(step as u32 + 1)),
+                    level: Some(Level::Each),
+                };
                 state.keyspaces.records.get_mut(&id).unwrap().set(change, marker);
             }
             (7, _) => {
@@ -455,10 +468,8 @@ mod tests {
         let mut formed = MetadataState::default();
         let nodes = [1, 2].map(NodeId);
         let roles = nodes.iter().map(|&node| (node, NodeRole::active("z"))).collect();
-        let layout = Layout::new(
-            Intent { nodes: roles },
-            nodes.iter().map(|&node| (node, StoreMark::first(Actor(node.0)))).collect(),
-        );
+        let layout =
+            Layout::new(Intent::of(roles), nodes.iter().map(|&node| (node, StoreMark::first(Actor(node.0)))).collect());
         let proposal = Proposal { round: 0, layout, keys: ClusterKeys::draw(&mut rng) };
         for node in nodes {
             formed.founding.votes.entry(Actor(node.0)).or_default().insert(0, proposal.id());

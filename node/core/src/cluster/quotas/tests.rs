@@ -10,7 +10,7 @@ use shoal_protocol::time::Hlc;
 use super::*;
 
 const APP: KeyspaceId = KeyspaceId(1);
-const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 const NOW: Instant = Instant(1_000_000);
 
 fn quotas(limits: &[(&str, u64)]) -> Quotas {

@@ -52,9 +52,10 @@ impl Rebalancing {
         }
 
         let may_be_served = match request {
-            ReplicaRequest::Apply { .. } | ReplicaRequest::Validate { .. } | ReplicaRequest::StoreHint { .. } => {
-                is_repair || self.is_synced(view) || view.has_met_owners(partition)
-            }
+            ReplicaRequest::Apply { .. }
+            | ReplicaRequest::Validate { .. }
+            | ReplicaRequest::StoreHint { .. }
+            | ReplicaRequest::Relay { .. } => is_repair || self.is_synced(view) || view.has_met_owners(partition),
             ReplicaRequest::Lookup(_) if Rule::CaughtUpNamesKeys.is_broken() => true,
             ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)

@@ -207,7 +207,7 @@ mod tests {
     const NOW: Instant = Instant(1_000_000);
 
     fn partition(index: u16) -> Partition {
-        Partition { class: ReplicationClass { n: 3, r: 0, w: 3 }, index }
+        Partition { class: ReplicationClass::new(3, 0, 3), index }
     }
 
     /// Needs each of these partitions from one of these nodes.

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     fn numbers(n: u8, r: u8, w: u8, nodes: usize) -> (u8, u8, u8) {
-        let x = Numbers::of(ReplicationClass { n, r, w }, nodes);
+        let x = Numbers::of(ReplicationClass::new(n, r, w), nodes);
         (x.n, x.r, x.w)
     }
 
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn the_numbers_during_rebalancing_make_quorums_meet() {
         for (n, r, w) in (1..=7u8).flat_map(|n| (0..=n).flat_map(move |r| (0..=n).map(move |w| (n, r, w)))) {
-            let x = Numbers::of(ReplicationClass { n, r, w }, 9);
+            let x = Numbers::of(ReplicationClass::new(n, r, w), 9);
             let [n, r, w] = [x.n, x.r, x.w].map(usize::from);
             assert!(x.pulls() + w > n, "a pull meets every write");
             assert!(x.fences() + r > n && x.fences() + w > n && 2 * x.fences() > n && x.fences() >= w);

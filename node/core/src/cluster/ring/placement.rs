@@ -62,6 +62,16 @@ impl Placement {
         Self { lists: lists.collect(), unusable: reported.map(|(&node, &slots)| (node, slots)).collect() }
     }
 
+    /// Appends the placement on other nodes to each list.
+    pub(super) fn followed_by(mut self, other: Self) -> Self {
+        for (list, more) in self.lists.iter_mut().zip(other.lists) {
+            list.primaries.extend(more.primaries);
+            list.fallbacks.extend(more.fallbacks);
+        }
+        self.unusable.extend(other.unusable);
+        self
+    }
+
     /// Returns the preference list of a partition, or `None` if the index does not exist.
     #[must_use]
     pub fn preference(&self, index: u16) -> Option<&PreferenceList> {
@@ -113,11 +123,11 @@ mod tests {
     fn named(series: u64, nodes: &[(usize, u32)]) -> Intent {
         let role = |&(zone, weight): &(usize, u32)| NodeRole { weight, ..NodeRole::active(format!("z{zone}")) };
         let id = |i: usize| NodeId((series * 1_000 + i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Intent { nodes: nodes.iter().enumerate().map(|(i, node)| (id(i), role(node))).collect() }
+        Intent::of(nodes.iter().enumerate().map(|(i, node)| (id(i), role(node))).collect())
     }
 
     fn compute(intent: &Intent, n: u8) -> Placement {
-        Placement::compute(intent, ReplicationClass { n, r: 0, w: 0 }, Q)
+        Placement::compute(intent, ReplicationClass::new(n, 0, 0), Q)
     }
 
     fn loads(placement: &Placement) -> BTreeMap<NodeId, usize> {

@@ -80,6 +80,11 @@ impl RebalancingStep<'_> {
         let class = partition.class;
         let (old, new) = (&self.from.preference(partition).primaries, &self.to.preference(partition).primaries);
         let is_synced = |node: &NodeId| evidence.synced.contains(&(*node, class));
+        // Concurrent changes can leave an area without members. Its data must then stay where it is.
+        if new.is_empty() {
+            return old.iter().all(|node| evidence.gone.contains(node));
+        }
+        // TODO(gmove): count in each replica set.
         // This rule would hide most histories in which S is too small.
         let awaits_receivers = !Rule::EveryReceiver.is_broken() && !Rule::Syncs.is_broken();
         if awaits_receivers && !evidence.suffices(new, new.len(), |node| old.contains(node) || is_synced(node)) {
@@ -97,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+    const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 
     /// Creates a layout of nodes 1 to `count`. Each store has the number of its node, except the store of
     /// `renewed`.
@@ -107,7 +112,7 @@ mod tests {
             true => StoreMark { generation: 1, incarnation: Actor(n + 100) },
             false => StoreMark::first(Actor(n)),
         };
-        Ring::new(Layout::new(Intent { nodes }, (1..=count).map(|n| (NodeId(n), store(n))).collect()))
+        Ring::new(Layout::new(Intent::of(nodes), (1..=count).map(|n| (NodeId(n), store(n))).collect()))
     }
 
     fn is_over(step: RebalancingStep<'_>, fenced: &[u64], synced: &[u64]) -> bool {

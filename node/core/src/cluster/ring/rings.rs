@@ -21,8 +21,12 @@ impl Rings {
     pub fn new(layouts: &[Layout], known: Option<&Self>) -> Option<Self> {
         let known = |layout: &Layout| known?.iter().find(|ring| ring.layout().id() == layout.id()).cloned();
         let ring = |layout: &Layout| known(layout).unwrap_or_else(|| Ring::new(layout.clone()));
-        let rings: Vec<Ring> = layouts.iter().map(ring).collect();
-        (!rings.is_empty()).then_some(Self { rings })
+        let mut rings: Vec<Ring> = layouts.iter().map(ring).collect();
+        let (target, older) = rings.split_first_mut()?;
+        for ring in older {
+            ring.adopt_new_areas(target);
+        }
+        Some(Self { rings })
     }
 
     /// Returns whether these are the rings of `layouts`.
@@ -77,6 +81,12 @@ impl Rings {
     #[must_use]
     pub fn is_owner(&self, node: NodeId, partition: Partition) -> bool {
         self.rings.iter().any(|ring| ring.preference(partition).is_primary(node))
+    }
+
+    /// Returns the region of a node; empty if it names none, or has no role yet.
+    #[must_use]
+    pub fn region_of(&self, node: NodeId) -> &str {
+        self.target().layout().region_of(node).unwrap_or_default()
     }
 
     /// Returns whether a node is a member of any of the layouts.

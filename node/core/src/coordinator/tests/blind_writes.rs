@@ -6,7 +6,14 @@ use super::*;
 
 fn blind_put() -> DataRequest {
     let operation = Operation::Put { value: Value::json("2") };
-    DataRequest::Operate(client::Operate { place: place(), operation, context: None, w: None, quorum: None })
+    DataRequest::Operate(client::Operate {
+        place: place(),
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    })
 }
 
 #[test]
@@ -43,6 +50,7 @@ fn a_whole_write_ends_when_the_read_before_it_fails() {
         context: None,
         w: None,
         quorum: None,
+        level: None,
     }));
     scene.wait(500);
     assert!(!scene.trace.contains("mint"), "{}", scene.trace);
@@ -52,7 +60,7 @@ fn a_whole_write_ends_when_the_read_before_it_fails() {
 fn a_removal_takes_content_that_only_other_replicas_hold() {
     for operation in [Operation::Delete, Operation::SetClear] {
         let mut scene = Scene::new();
-        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
+        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None, level: None };
         scene.start(DataRequest::Operate(operate));
         scene.respond(1, scene.state(&Object::default()));
         let (_, other) = *scene.requests.last().unwrap();

@@ -22,8 +22,9 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             is_restore: false,
             must_win: false,
             has_read: false,
+            level: None,
         };
-        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
+        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None, level: None };
         [DataRequest::Write(write), DataRequest::Operate(operate)]
     });
     let is_refused = |request| {

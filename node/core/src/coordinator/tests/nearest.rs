@@ -35,7 +35,12 @@ fn of_equally_near_replicas_a_read_goes_to_the_one_in_its_own_zone() {
 fn reads_of_all_keys_go_to_the_same_one_of_equal_replicas() {
     for key in ["a", "b", "c", "d"] {
         let mut scene = Scene::new();
-        scene.start(BatchItem::Get(Get { place: Place { key: key.into(), ..place() }, r: None, min_ctx: None }));
+        scene.start(BatchItem::Get(Get {
+            place: Place { key: key.into(), ..place() },
+            r: None,
+            min_ctx: None,
+            level: None,
+        }));
         scene.respond(1, scene.state(&put(1)));
         assert_eq!(scene.requests.last().map(|(_, node)| *node), Some(NodeId(2)), "{key}");
     }
@@ -44,7 +49,7 @@ fn reads_of_all_keys_go_to_the_same_one_of_equal_replicas() {
 #[test]
 fn only_a_proposer_that_cannot_reach_a_majority_is_followed_by_the_next_one() {
     for (error, requests_count) in
-        [(RequestError::Unavailable { replied: 1, needed: 2 }, 2), (RequestError::DiskFull, 1)]
+        [(RequestError::Unavailable { replied: 1, needed: 2, region: None }, 2), (RequestError::DiskFull, 1)]
     {
         let mut scene = Scene::new();
         for info in scene.keyspaces.values_mut() {

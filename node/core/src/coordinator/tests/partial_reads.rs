@@ -21,7 +21,8 @@ fn set(elements: &[u8]) -> Object {
 impl Scene {
     fn removing() -> Self {
         let mut scene = Self::new();
-        let operate = client::Operate { place: place(), operation: removal(), context: None, w: None, quorum: None };
+        let operate =
+            client::Operate { place: place(), operation: removal(), context: None, w: None, quorum: None, level: None };
         scene.start(DataRequest::Operate(operate));
         scene
     }

@@ -8,7 +8,7 @@ fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
     let nodes = (1..=count).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
     let stores = (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
     let mut scene = Scene::new();
-    scene.rings = Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap();
+    scene.rings = Rings::new(&[Layout::new(Intent::of(nodes), stores)], None).unwrap();
     scene.alive = (1..=count).map(NodeId).collect();
     for info in scene.keyspaces.values_mut() {
         info.spec = info.spec.with_quorum(quorum);
@@ -164,6 +164,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
         is_restore: false,
         must_win: false,
         has_read: false,
+        level: None,
     });
 
     scene.start(write(None));
@@ -181,7 +182,8 @@ fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
     }
     assert!(scene.trace.contains("hints_full"), "{}", scene.trace);
 
-    let operate = client::Operate { place: place(), operation: Operation::Delete, context: None, w: None, quorum };
+    let operate =
+        client::Operate { place: place(), operation: Operation::Delete, context: None, w: None, quorum, level: None };
     scene.trace.clear();
     scene.start(DataRequest::Operate(operate));
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);

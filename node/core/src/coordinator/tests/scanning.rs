@@ -18,6 +18,7 @@ fn keys(limit: u32) -> DataRequest {
         r: None,
         from: None,
         to: None,
+        level: None,
     })
 }
 

@@ -221,7 +221,7 @@ fn all_watches_of_a_poll_hear_of_a_gap_and_of_a_node_that_is_cut_off() {
     assert_eq!(scene.exchange(), []);
     scene.down(2);
     scene.wait(1);
-    assert_eq!(scene.watches.results, vec![Err(RequestError::Unavailable { replied: 1, needed: 2 }); 2]);
+    assert_eq!(scene.watches.results, vec![Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }); 2]);
 }
 
 #[test]

@@ -65,6 +65,7 @@ fn scan() -> DataRequest {
         r: None,
         from: None,
         to: None,
+        level: None,
     })
 }
 
@@ -113,8 +114,14 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
 #[test]
 fn a_removal_that_still_reads_its_key_ends_when_its_client_leaves() {
     let mut scene = Scene::new();
-    let removal =
-        client::Operate { place: place(), operation: Operation::Delete, context: None, w: None, quorum: None };
+    let removal = client::Operate {
+        place: place(),
+        operation: Operation::Delete,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    };
     scene.start(DataRequest::Operate(removal.clone()));
     scene.start_batch(vec![BatchItem::Operate(removal)]);
     scene.coordinator.forget(scene.now.instant, |_| true);
@@ -136,6 +143,7 @@ fn small_removals_count_with_the_context_that_they_have_read() {
             context: None,
             w: None,
             quorum: None,
+            level: None,
         }));
         while let Some((request_id, _)) = scene.requests.pop().filter(|_| !scene.trace.ends_with("actors\n")) {
             let state = scene.state(&object);

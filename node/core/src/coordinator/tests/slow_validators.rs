@@ -15,7 +15,7 @@ fn scene() -> Scene {
 
 fn operate() -> DataRequest {
     let operation = Operation::CounterAdd { by: 1 };
-    DataRequest::Operate(Operate { place: place(), operation, context: None, w: None, quorum: None })
+    DataRequest::Operate(Operate { place: place(), operation, context: None, w: None, quorum: None, level: None })
 }
 
 #[test]

@@ -37,6 +37,7 @@ fn trace(operation: &Operation, horizon: Day) -> String {
         is_restore: false,
         must_win: false,
         has_read: false,
+        level: None,
     };
     scene.start(DataRequest::Write(write));
     scene.trace

@@ -8,7 +8,7 @@ use super::*;
 const ADD: Operation = Operation::CounterAdd { by: 1 };
 
 fn operate(operation: Operation, w: Option<u8>) -> client::Operate {
-    client::Operate { place: place(), operation, context: None, w, quorum: None }
+    client::Operate { place: place(), operation, context: None, w, quorum: None, level: None }
 }
 
 fn numbered(number: u32, operate: client::Operate) -> DataRequest {
@@ -71,7 +71,7 @@ fn a_weak_numbered_write_goes_on_at_a_replica_that_is_behind_unless_it_might_hav
 fn without_any_replica_fallbacks_take_a_numbered_write_that_needs_nothing_of_its_key() {
     let nodes = (1..=5).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
     let stores = (1..=5).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
-    let layouts = [Layout::new(Intent { nodes }, stores)];
+    let layouts = [Layout::new(Intent::of(nodes), stores)];
     for (number, operation, expected) in
         [(1, ADD, "store hint"), (2, ADD, "unavailable"), (1, Operation::Delete, "unavailable")]
     {

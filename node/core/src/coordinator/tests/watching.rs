@@ -89,7 +89,7 @@ fn a_waiting_watch_fails_as_soon_as_its_node_is_cut_off() {
     scene.down(2);
     assert_eq!(scene.response, None);
     scene.down(3);
-    assert_eq!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2 })));
+    assert_eq!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2, region: None })));
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_watch_goes_on_without_one_replica_and_restarts_without_two() {
     assert!(scene.changes().cursor.is_some(), "nothing has changed, and that is a response");
     scene.down(2);
     scene.watch(cursor);
-    assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2 }))));
+    assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }))));
 }
 
 #[test]

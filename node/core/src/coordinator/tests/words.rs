@@ -23,6 +23,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Propose(_) => "propose".into(),
         ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
+        ReplicaRequest::Relay { .. } => "relay".into(),
         ReplicaRequest::ChangedKeys(_) => "changed keys".into(),
         ReplicaRequest::Lookup(_) => "lookup".into(),
         ReplicaRequest::Batch { lists, .. } => format!("{} lists", lists.len()),
@@ -58,6 +59,8 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Entries(_)
         | PeerResponse::Indexes(_)
         | PeerResponse::Usage(_)
+        | PeerResponse::Relayed(_)
+        | PeerResponse::Regions(_)
         | PeerResponse::Decided(_)
         | PeerResponse::Processes { .. }
         | PeerResponse::Members(_)

@@ -21,7 +21,7 @@ use super::*;
 /// makes sure that no kind is missing. All requests are about the keyspace `app`, and those for data
 /// about `place`.
 pub(in crate::node) fn after(last: Option<&ClientRequest>, place: &Place) -> Option<ClientRequest> {
-    let get = Get { place: place.clone(), r: None, min_ctx: None };
+    let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
     Some(match last {
         None => ClientRequest::Data(DataRequest::Get(get)),
         Some(ClientRequest::Data(last)) => {
@@ -62,11 +62,12 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 is_restore: false,
                 must_win: false,
                 has_read: false,
+                level: None,
             })
         }
         DataRequest::Write(_) => {
             let operation = Operation::CounterAdd { by: 1 };
-            DataRequest::Operate(Operate { place, operation, context, w, quorum })
+            DataRequest::Operate(Operate { place, operation, context, w, quorum, level: None })
         }
         DataRequest::Operate(_) => DataRequest::Scan(scan(place.keyspace, ScanScope::Partition(1))),
         DataRequest::Scan(Scan { scope: ScanScope::Partition(_), .. }) => {
@@ -81,6 +82,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 seen: None,
                 contexts: Vec::new(),
                 offline: None,
+                level: None,
             })
         }
         DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
@@ -97,11 +99,17 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         DataRequest::Find(last) if last.scan.scope != ScanScope::Keyspace => find(ScanScope::Keyspace),
         DataRequest::Find(_) => {
             let footprint = shoal_protocol::object::Footprint::of(&Operation::MapRemove { field: "f".into() })?;
-            DataRequest::GetPart(Box::new(Get { place, r: None, min_ctx: None }), footprint)
+            DataRequest::GetPart(Box::new(Get { place, r: None, min_ctx: None, level: None }), footprint)
         }
         DataRequest::GetPart(..) => {
-            let operate =
-                Operate { place, operation: Operation::CounterAdd { by: 1 }, context: None, w: None, quorum: None };
+            let operate = Operate {
+                place,
+                operation: Operation::CounterAdd { by: 1 },
+                context: None,
+                w: None,
+                quorum: None,
+                level: None,
+            };
             DataRequest::Numbered { operate: Box::new(operate), number: 1 }
         }
         DataRequest::Numbered { .. } => DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false }),
@@ -114,7 +122,7 @@ fn after_keyspace(last: &KeyspaceRequest) -> Option<KeyspaceRequest> {
     Some(match last {
         KeyspaceRequest::Show { .. } => KeyspaceRequest::Set { name, change: KeyspaceChange::default() },
         KeyspaceRequest::Set { .. } => KeyspaceRequest::Drop { name },
-        KeyspaceRequest::Drop { .. } => KeyspaceRequest::Create { name, spec: spec() },
+        KeyspaceRequest::Drop { .. } => KeyspaceRequest::Create { name, spec: spec(), area: None },
         KeyspaceRequest::Create { .. } => {
             KeyspaceRequest::Indexes { name, request: IndexRequest::Drop { name: "a".into() } }
         }
@@ -129,7 +137,8 @@ fn after_cluster(last: &ClusterRequest) -> Option<ClusterRequest> {
         ClusterRequest::MemberViews => ClusterRequest::ChangeLayout(LayoutChange::Commit),
         ClusterRequest::ChangeLayout(_) => ClusterRequest::Layouts,
         ClusterRequest::Layouts => ClusterRequest::WeighLayouts,
-        ClusterRequest::WeighLayouts => ClusterRequest::Repair,
+        ClusterRequest::WeighLayouts => ClusterRequest::Regions(None),
+        ClusterRequest::Regions(_) => ClusterRequest::Repair,
         ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
         ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
         ClusterRequest::SetRepairRate(_) => ClusterRequest::RecordBackup(WallTime(1)),
@@ -172,6 +181,7 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope) -> Scan {
         r: None,
         from: None,
         to: None,
+        level: None,
     }
 }
 
@@ -260,7 +270,7 @@ fn keyspaces_are_listed_by_name() {
 
 #[test]
 fn only_an_admin_of_everything_creates_keyspaces() {
-    let create = KeyspaceRequest::Create { name: KeyspaceName::new("app").unwrap(), spec: spec() };
+    let create = KeyspaceRequest::Create { name: KeyspaceName::new("app").unwrap(), spec: spec(), area: None };
     let is_allowed = |grant: &str| {
         let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
         principal.check_rights(&ClientRequest::Keyspace(create.clone())).is_ok()

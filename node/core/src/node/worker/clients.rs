@@ -166,7 +166,7 @@ mod tests {
     fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
         let mut rig =
             Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
-        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
+        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None, level: None };
         // The rig reads no rows, so each request that is admitted stays open.
         let mut is_admitted = |name: &str, count| {
             let principal = Arc::new(Principal::named(name, None));

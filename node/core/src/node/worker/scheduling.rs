@@ -261,7 +261,7 @@ mod tests {
             let mut rig = Rig::start(1);
             rig.is_storing = true;
             let place = place_in(rig.keyspace(), 0, 1);
-            let get = BatchItem::Get(Get { place: place.clone(), r: None, min_ctx: None });
+            let get = BatchItem::Get(Get { place: place.clone(), r: None, min_ctx: None, level: None });
             rig.request(ClientRequest::Data(get.into())).unwrap();
             let mut timed = Self { rig, now: now(), place };
             assert_eq!(timed.step(timed.get(Some(HOG)), |_| LONG), [(HOG, true)]);
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn an_iteration_starts_few_requests_however_little_time_that_takes() {
         let mut rig = Rig::start(1);
-        let get = BatchItem::Get(Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None });
+        let get = BatchItem::Get(Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None, level: None });
         rig.handle(request(HOG, ClientRequest::Batch(vec![get; 1_000])));
         assert!(rig.node.is_behind() && (32..100).contains(&rig.node.cells.waiting_count()));
     }
@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn a_request_passes_the_batches_and_reports_of_a_costly_tenant() {
         let mut timed = TimedLoop::busy();
-        let get = BatchItem::Get(Get { place: timed.place.clone(), r: None, min_ctx: None });
+        let get = BatchItem::Get(Get { place: timed.place.clone(), r: None, min_ctx: None, level: None });
         let report = || ClientRequest::Cluster(ClusterRequest::Layouts);
         timed.send(request(HOG, ClientRequest::Batch(vec![get.clone(); 100])));
         let refused = (0..CLIENT_CALLS_MAX + 10).flat_map(|_| timed.send(request(HOG, report()))).count();

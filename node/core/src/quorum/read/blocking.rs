@@ -23,7 +23,7 @@ pub(super) struct BlockingRepairs {
 
 impl Read {
     pub(crate) fn blocking(cluster: ClusterView<'_>, place: Place) -> Result<Self, RequestError> {
-        let mut read = Self::new(cluster, Get { place, r: None, min_ctx: None })?;
+        let mut read = Self::new(cluster, Get { place, r: None, min_ctx: None, level: None })?;
         read.tally.add_quorums(validate::quorum(cluster.rings, read.partition, None, |numbers| numbers.w)?.0);
         read.blocking =
             Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
@@ -82,6 +82,6 @@ impl Read {
                 return Step::Pending;
             }
         }
-        self.respond(Err(RequestError::Unavailable { replied, needed }))
+        self.respond(Err(RequestError::Unavailable { replied, needed, region: None }))
     }
 }

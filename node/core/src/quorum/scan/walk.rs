@@ -419,7 +419,7 @@ impl ListWalk {
         let waiting = self.lists.iter().filter(|list| !list.comparison.has_head());
         let lacking = waiting.map(|list| list.reach(Feed::is_ready)).filter(|(replied, needed)| replied < needed);
         let (replied, needed) = self.progress.shortage.or(lacking.min()).unwrap_or((0, 1));
-        RequestError::Unavailable { replied, needed }
+        RequestError::Unavailable { replied, needed, region: None }
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {

@@ -346,7 +346,7 @@ impl ChangePoll {
     /// Checks that the replicas that satisfy `counts` are a quorum.
     fn needs(&self, cluster: ClusterView<'_>, counts: impl Fn(&NodeId) -> bool) -> Result<(), RequestError> {
         let (replied, needed) = self.watched.quorum(cluster, self.kind == PollKind::Beginning).reach(counts);
-        if replied < needed { Err(RequestError::Unavailable { replied, needed }) } else { Ok(()) }
+        if replied < needed { Err(RequestError::Unavailable { replied, needed, region: None }) } else { Ok(()) }
     }
 }
 

@@ -34,7 +34,7 @@ impl Write {
 
     /// Does the same for a client that keeps a copy of the object.
     pub(crate) fn minted_for_copy(cluster: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
-        let OperateOnCopy { place, operation, seen, contexts, offline } = request;
+        let OperateOnCopy { place, operation, seen, contexts, offline, .. } = request;
         let info = validate::keyspace(cluster, place.keyspace)?;
         check_contexts(&contexts)?;
         let seen = seen.as_deref().map(decode_seen).transpose()?;
@@ -48,7 +48,7 @@ impl Write {
         // In an expiring keyspace, a row has one value and no removals.
         let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
-        let operate = Operate { place, operation, context: None, w: None, quorum: None };
+        let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
         Ok(Self { returns_delta: true, ..Self::unbound(cluster, info, operate, observed, offline)? })
     }
 
@@ -94,7 +94,7 @@ impl Write {
             }
             Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
         };
-        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
+        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None, level: None })
     }
 
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.

@@ -231,7 +231,7 @@ mod tests {
         let put = Operation::Put { value: Value::json("1".repeat(value_bytes)) };
         let object = bind(&put, &mint, &Object::default()).unwrap().encode();
         let place = |n: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![n].into() };
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 0 };
         let new = (0..10).map(|n| (RowKey::new(partition, &place(n)), object.clone())).collect();
 
         let mut objects = Objects::new(PageId { partition, number: 0 }, Vec::new(), new, Merging::default());

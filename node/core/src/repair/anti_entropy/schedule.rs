@@ -355,7 +355,7 @@ mod tests {
     const PERIOD: Duration = Duration::from_secs(600);
 
     fn partition(index: u16) -> Partition {
-        Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
+        Partition { class: ReplicationClass::new(3, 0, 0), index }
     }
 
     fn schedule() -> Schedule {

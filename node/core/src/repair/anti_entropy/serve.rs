@@ -280,7 +280,7 @@ mod tests {
     const NOW: Instant = Instant(0);
 
     fn partition(index: u16) -> Partition {
-        Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
+        Partition { class: ReplicationClass::new(3, 0, 0), index }
     }
 
     fn ask(server: &mut RowServer<()>, request: RepairRequest) -> Vec<ServeEffect<()>> {

@@ -211,7 +211,7 @@ mod tests {
     use crate::repair::calls::ExchangeId;
 
     const PEER: NodeId = NodeId(2);
-    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
+    const PARTITION: Partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 1 };
 
     fn ms(count: u64) -> Duration {
         Duration::from_millis(count)

@@ -196,7 +196,7 @@ mod tests {
     fn hints_are_limited_per_target_and_in_total_and_delivered_ones_free_their_space() {
         let limits = HandoffLimits { hint_bytes_per_target_max: 100, hint_bytes_max: 150, ..HandoffLimits::default() };
         let mut hints = Hints::new(limits);
-        let at = |target| (NodeId(target), Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let at = |target| (NodeId(target), Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 });
         let now = Instant(1);
         assert!(
             hints.admit(now, at(1), None, 60)
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn a_principal_that_has_filled_the_hints_leaves_a_reserve_to_others() {
         let mut hints = Hints::new(HandoffLimits { hint_bytes_per_target_max: 3_200, ..HandoffLimits::default() });
-        let to = (NodeId(1), Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let to = (NodeId(1), Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 });
         let mut admit = |tenant, bytes| hints.admit(Instant(1), to, Some(Tenant::of(tenant)), bytes);
         assert!(admit(1, 3_200) && !admit(1, 1));
         assert!(admit(2, 100) && !admit(2, 1) && admit(3, 100));

@@ -111,7 +111,7 @@ mod tests {
 
     fn one_notice() -> Notices {
         let mut notices = Notices::default();
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
+        let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 0 };
         notices.add(Instant(0), HandoffNotice { by: BY, target: NodeId(2), partition }, None);
         notices
     }

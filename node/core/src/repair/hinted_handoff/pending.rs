@@ -74,7 +74,7 @@ impl PendingHandoffs {
 
     /// Begins to read a page of what `target` has missed. Returns the partition that has waited longest, and the lsn to read from.
     pub(crate) fn begin(&mut self, target: NodeId) -> Option<(Partition, Lsn)> {
-        let first = Partition { class: ReplicationClass { n: 0, r: 0, w: 0 }, index: 0 };
+        let first = Partition { class: ReplicationClass::new(0, 0, 0), index: 0 };
         let cursors = self.cursors.range_mut((target, first)..).take_while(|((of, _), _)| *of == target);
         let ((_, partition), cursor) = cursors.min_by_key(|(_, cursor)| cursor.reading)?;
         self.readings_count += 1;
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+    const PARTITION: Partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
     const TARGET: NodeId = NodeId(4);
 
     #[derive(Clone, Debug)]

@@ -78,7 +78,7 @@ mod tests {
         let now = Instant(0);
         let a = NodeId(1);
         let b = NodeId(2);
-        let partition = |n| Partition { class: ReplicationClass { n, r: 0, w: 0 }, index: 7 };
+        let partition = |n| Partition { class: ReplicationClass::new(n, 0, 0), index: 7 };
         handoff.admit(now, (a, partition(0x83)), None, 100);
         handoff.admit(now, (a, partition(0x84)), None, 50);
         handoff.note_pending_handoff(now, b, partition(3), Lsn(4));

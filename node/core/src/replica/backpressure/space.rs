@@ -161,7 +161,7 @@ mod tests {
 
     fn key() -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
-        RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+        RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place)
     }
 
     const fn write_to(key: &RowKey, free_space: DiskSpace, tenant: u64) -> RowWrite<'_> {

@@ -69,6 +69,7 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
             r: None,
             from: None,
             to: None,
+            level: None,
         };
         let response = caller.request(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
         let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };

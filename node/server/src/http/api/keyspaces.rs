@@ -48,7 +48,7 @@ pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result
 pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
     let settings: KeyspaceSettings =
         settings(&body, r#"a keyspace, such as {"conflict": "siblings"} or {"consistent": true}"#)?;
-    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.0 });
+    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.0, area: None });
     let info = one(&caller, request).await?;
     Ok((CREATED, Json(KeyspaceDocument::from(&info))).into_response())
 }

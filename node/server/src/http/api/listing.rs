@@ -50,6 +50,7 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         limit: limit.unwrap_or(ROWS_COUNT),
         values: !keys,
         r,
+        level: None,
     };
     let page = page(&caller, &info, r, timeout_ms, DataRequest::Scan(scan)).await?;
     let rest = continuation(&page);

@@ -37,6 +37,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         limit: limit.unwrap_or(if count { SCAN_LIMIT_MAX } else { ROWS_COUNT }),
         values: !count,
         r,
+        level: None,
     };
     let (aggregates, is_whole) = (query.aggregates.clone(), query.select.is_empty());
     let request = DataRequest::Find(Box::new(Find { scan, query, count }));

@@ -141,7 +141,14 @@ impl AddressedObject {
                 operation = caller.beside(kept.get().len(), move || keep_lifetime(&kept, operation)).await??;
             }
             let quorum = writing.quorum.map(QuorumParameter::mode);
-            let operate = Operate { place: self.place.clone(), operation, context: seen.into(), w: writing.w, quorum };
+            let operate = Operate {
+                place: self.place.clone(),
+                operation,
+                context: seen.into(),
+                w: writing.w,
+                quorum,
+                level: None,
+            };
             let written = if let Some(WriteNumber { session, number }) = numbered {
                 let request = DataRequest::Numbered { operate: Box::new(operate), number };
                 send(&caller.in_session(session), writing, request).await
@@ -192,7 +199,7 @@ impl AddressedObject {
         min_ctx: Option<EncodedContext>,
         footprint: Option<Footprint>,
     ) -> Result<Got, Problem> {
-        let get = Get { place: self.place.clone(), r: reading.r, min_ctx };
+        let get = Get { place: self.place.clone(), r: reading.r, min_ctx, level: None };
         let get = match footprint {
             Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
             None => DataRequest::Get(get),

@@ -294,7 +294,7 @@ mod tests {
         }
         let held = Some(Ok(Held { object: object.encode(), digest: Digest(1) }));
         let explanation = Explanation {
-            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
             replicas: vec![ReplicaView { node: NodeId(1), name: "n1".into(), role: ReplicaRole::Primary, held }],
             hints: Vec::new(),
             stores: Vec::new(),

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
+use shoal_protocol::region::Level;
 
 /// A keyspace with its name and id.
 #[derive(Serialize)]
@@ -125,8 +126,15 @@ impl TryFrom<SettingsMembers> for KeyspaceSettings {
             (true, _) => return Err("`consistent` cannot be used with `conflict`, `quorum`, `ttl` or `ttl_max`"),
         };
 
-        let class = ReplicationClass { n: settings.n, r: size(settings.r), w: size(settings.w) };
-        Ok(Self(KeyspaceSpec { class, layout, kind, no_dictionary }))
+        let class = ReplicationClass::new(settings.n, size(settings.r), size(settings.w));
+        Ok(Self(KeyspaceSpec {
+            class,
+            layout,
+            kind,
+            no_dictionary,
+            // TODO(gops): the level and the regions.
+            level: Level::Local,
+        }))
     }
 }
 

@@ -162,6 +162,7 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64, has_set_asi
         data_dir: std::path::absolute(&config.data_dir).unwrap_or(config.data_dir).display().to_string(),
         has_set_aside,
         limits: config.limits.node,
+        region: config.region,
     }
 }
 

@@ -404,7 +404,7 @@ fn feed_request(partition: Partition, after: Lsn, rows_max: usize, bytes_max: us
 }
 
 fn partition(index: u16) -> Partition {
-    Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
+    Partition { class: ReplicationClass::new(3, 0, 0), index }
 }
 
 fn keyspace(is_lww: bool) -> KeyspaceId {

@@ -217,7 +217,7 @@ mod tests {
 
     fn record(lsn: u64, delta_bytes: usize) -> WalRecord {
         let place = address::Place { keyspace: KeyspaceId(9), collection: "c".into(), key: format!("{lsn}").into() };
-        let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 }, &place);
+        let key = RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 7 }, &place);
         WalRecord {
             lsn: Lsn(lsn),
             key,

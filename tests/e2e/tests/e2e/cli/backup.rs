@@ -108,7 +108,7 @@ fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
     let keyspace = KeyspaceId(u64::from_str_radix(info["id"].as_str().unwrap(), 16).unwrap());
     let partition = |name: &str| {
         let place = shoal_protocol::address::Place { keyspace, collection: name.to_owned().into(), key: "k".into() };
-        place.partition(ReplicationClass { n: 3, r: 0, w: 0 })
+        place.partition(ReplicationClass::new(3, 0, 0))
     };
     let mut names = (0..100_000).map(|n| format!("z{n:05}")).filter(|name| partition(name) == partition("log"));
     let [later, appended] = [(); 2].map(|()| names.next().unwrap());

@@ -65,6 +65,7 @@ pub(super) fn config(data_dir: &Path, name: &str) -> ServerConfig {
         access: AccessConfig::open(),
         limits: ServerLimits::default(),
         traces: TraceConfig::default(),
+        region: String::new(),
     }
 }
 
@@ -321,6 +322,7 @@ pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {
             presence: Presence::Stays,
             condition: MemberCondition::Working,
             features: Features::OWN,
+            region: String::new(),
         },
         view: ViewId(0),
         founded: None,

@@ -135,7 +135,7 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
 
 fn creation() -> ClientRequest {
     let spec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
-    ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec })
+    ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec, area: None })
 }
 
 #[tokio::test]
@@ -148,7 +148,7 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
 
     // With no other request in progress, a request of any size is accepted.
     let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-    let items = vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); BATCH_COUNT_MAX + 1];
+    let items = vec![BatchItem::Get(Get { place, r: None, min_ctx: None, level: None }); BATCH_COUNT_MAX + 1];
     let large = ClientCall { deadline_ms: 60_000, request: ClientRequest::Batch(items) };
     one.say(FrameKind::Request, 1, &large).await;
     assert!(matches!(one.response().await, (1, Err(RequestError::Limit { .. }))));

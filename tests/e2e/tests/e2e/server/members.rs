@@ -239,4 +239,4 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-const ON_BOTH: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass { n: 2, r: 0, w: 0 }, ..USUAL };
+const ON_BOTH: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass::new(2, 0, 0), ..USUAL };

@@ -16,7 +16,7 @@ use shoal_sim::cluster::stage::USUAL;
 use super::caller::{Caller, Lone};
 
 const OWN: &str = "user:ada";
-const CLASS: ReplicationClass = ReplicationClass { n: 1, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass::new(1, 0, 0);
 
 fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: bool) -> ClientRequest {
     let prefix = Bytes::new();
@@ -34,12 +34,14 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: 
         r,
         from: None,
         to: None,
+        level: None,
     }))
 }
 
 async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {
     let spec = KeyspaceSpec { class: CLASS, layout: KeyspaceLayout::Collection, ..USUAL };
-    let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec });
+    let creation =
+        ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec, area: None });
     let Ok(ClientResponse::Keyspace(keyspace)) = send_request(caller, creation).await else { panic!("no keyspace") };
     keyspace.id
 }
@@ -59,7 +61,7 @@ async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
     for collection in others.chain([OWN.to_owned(), OWN.to_owned()]) {
         let place = Place { keyspace, collection: collection.into(), key: "k".into() };
         let operation = Operation::AddSibling { value: Value::json("1") };
-        let write = Operate { place, operation, context: None, w: None, quorum: None };
+        let write = Operate { place, operation, context: None, w: None, quorum: None, level: None };
         assert!(send_request(&mut caller, ClientRequest::Data(DataRequest::Operate(write))).await.is_ok());
     }
 

@@ -161,4 +161,4 @@ async fn client_of(server: &RunningServer) -> Client {
     Client::connect(&format!("shoal://{local_address}/?ca={ca_pin}")).await.unwrap()
 }
 
-const BY_KEY: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 0, w: 0 }, ..USUAL };
+const BY_KEY: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass::new(1, 0, 0), ..USUAL };

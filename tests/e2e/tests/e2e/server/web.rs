@@ -23,12 +23,12 @@ use page::{Page, Session, fetch, http3, place, websocket, webtransport};
 async fn puts_and_gets(page: &mut Page) {
     let place = place(page).await;
     let operation = Operation::Put { value: Value::json("\"Ada\"") };
-    let put = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
+    let put = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
     assert!(matches!(
         page.send_request(ClientRequest::Data(DataRequest::Operate(put))).await,
         Ok(ClientResponse::Written(_))
     ));
-    let get = Get { place, r: None, min_ctx: None };
+    let get = Get { place, r: None, min_ctx: None, level: None };
     let Ok(ClientResponse::Got(got)) = page.send_request(ClientRequest::Data(DataRequest::Get(get))).await else {
         panic!("not read")
     };

@@ -82,7 +82,7 @@ impl Client {
             }
             Some(_) | None => {
                 let floor = history.floor(key, None);
-                let get = Get { place: history.keys[key].place.clone(), r: None, min_ctx: None };
+                let get = Get { place: history.keys[key].place.clone(), r: None, min_ctx: None, level: None };
                 self.begin(world, history, Task::Read { key, get, floor, then: Some((operation, w)) });
             }
         }
@@ -94,7 +94,7 @@ impl Client {
         let context = memory.map(|memory| memory.context.clone());
         let observed = memory.map(|memory| memory.object.clone()).unwrap_or_default();
         let place = history.keys[key].place.clone();
-        let operate = Box::new(Operate { place, operation: operation.clone(), context, w, quorum: None });
+        let operate = Box::new(Operate { place, operation: operation.clone(), context, w, quorum: None, level: None });
         let write = history.begin_write(key, Write { operation, observed, bound: None, fate: Fate::Open });
         Task::Operate { key, write, operate }
     }
@@ -103,7 +103,7 @@ impl Client {
         let r = self.odd_quorum(world, history, key);
         let remembered = self.memory.get(&key).filter(|_| world.dice.percent(50));
         let min_ctx = remembered.map(|memory| memory.context.clone());
-        let get = Get { place: history.keys[key].place.clone(), r, min_ctx };
+        let get = Get { place: history.keys[key].place.clone(), r, min_ctx, level: None };
         Task::Read { key, floor: history.floor(key, r), get, then: None }
     }
 

@@ -44,8 +44,19 @@ pub(super) fn draw(world: &mut World, history: &History, space: usize) -> (Scan,
     let limit = world.dice.pick(&[1, 3, 100]);
     let (reverse, values) = (world.dice.percent(30), world.dice.percent(80));
     let keyspace = info.id;
-    let scan =
-        Scan { keyspace, scope, prefix: Bytes::new(), cursor: None, reverse, limit, values, r, from: None, to: None };
+    let scan = Scan {
+        keyspace,
+        scope,
+        prefix: Bytes::new(),
+        cursor: None,
+        reverse,
+        limit,
+        values,
+        r,
+        from: None,
+        to: None,
+        level: None,
+    };
     let floor = |key: &usize| (*key, Floor { context: history.floor(*key, r), is_live: is_live(history, *key, r) });
     (scan, Floors { r, by_key: keys.iter().map(floor).collect() })
 }

@@ -140,7 +140,7 @@ impl Application<'_> {
         let outbox = std::mem::take(&mut hot.outbox);
         hot.in_flight_count = outbox.len().max(1);
         if outbox.is_empty() {
-            let get = Get { place: hot.place.clone(), r: None, min_ctx: None };
+            let get = Get { place: hot.place.clone(), r: None, min_ctx: None, level: None };
             self.send(DataRequest::Get(get), Awaited::HotRead { index, is_last });
         }
         for bound in outbox {

@@ -70,7 +70,8 @@ impl Application<'_> {
             let unsettled = Unsettled { document: index, write: document.writes.len(), bound: None };
             document.push(Edit { seen, ..edit });
             let place = document.place.clone();
-            let operate = Operate { place, operation, context: None, w: None, quorum: Some(QuorumMode::Strict) };
+            let operate =
+                Operate { place, operation, context: None, w: None, quorum: Some(QuorumMode::Strict), level: None };
             self.send(DataRequest::Operate(operate), Awaited::Write(unsettled));
         }
     }

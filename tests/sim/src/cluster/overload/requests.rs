@@ -85,7 +85,7 @@ impl Dataset {
             KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
         Self {
             usual: make("usual", spec),
-            unreplicated: make("unreplicated", KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..spec }),
+            unreplicated: make("unreplicated", KeyspaceSpec { class: ReplicationClass::new(1, 1, 1), ..spec }),
             consistent: make("consistent", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT }),
             noise: (0..LARGE_BYTES / 32).flat_map(|_| sim.world.dice.seed()).collect(),
         }
@@ -120,7 +120,7 @@ impl Dataset {
     pub(super) fn request(&self, kind: RequestKind, occasion: &Occasion) -> ClientRequest {
         let Occasion { task, round, .. } = *occasion;
         let data = ClientRequest::Data;
-        let get = |place| Get { place, r: None, min_ctx: None };
+        let get = |place| Get { place, r: None, min_ctx: None, level: None };
         let read = |place| data(DataRequest::Get(get(place)));
         let scan = || Scan::new(self.usual, ScanScope::Collection(self.row(0).collection), ROWS_COUNT as u32);
         match kind {
@@ -184,6 +184,7 @@ impl Dataset {
             is_restore: false,
             must_win: false,
             has_read: false,
+            level: None,
         }))
     }
 
@@ -214,7 +215,14 @@ impl Dataset {
 }
 
 fn operate(place: Place, operation: Operation) -> ClientRequest {
-    ClientRequest::Data(DataRequest::Operate(Operate { place, operation, context: None, w: None, quorum: None }))
+    ClientRequest::Data(DataRequest::Operate(Operate {
+        place,
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    }))
 }
 
 fn update(field: &str, operation: Operation) -> Operation {

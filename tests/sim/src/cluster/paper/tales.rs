@@ -138,7 +138,7 @@ pub fn join_with_transfer() -> String {
 /// Returns the primaries of a partition in a cluster of the first `members` machines, in the order of the machines.
 fn primaries(world: &World, members: usize, partition: Partition) -> Vec<usize> {
     let nodes = (0..members).map(|node| (world.id(node), NodeRole::active(""))).collect();
-    let ring = Ring::new(Layout::new(Intent { nodes }, Default::default()));
+    let ring = Ring::new(Layout::new(Intent::of(nodes), Default::default()));
     (0..members).filter(|node| ring.preference(partition).is_primary(world.id(*node))).collect()
 }
 

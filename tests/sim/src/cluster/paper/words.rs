@@ -177,6 +177,8 @@ impl Tale {
             | PeerResponse::Entries(_)
             | PeerResponse::Indexes(_)
             | PeerResponse::Usage(_)
+            | PeerResponse::Relayed(_)
+            | PeerResponse::Regions(_)
             | PeerResponse::Decided(_)
             | PeerResponse::Processes { .. }
             | PeerResponse::Members(_)

@@ -230,6 +230,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
             },
             ..NodeLimits::default()
         },
+        region: String::new(),
     }
 }
 

@@ -37,7 +37,8 @@ impl World {
         }
 
         let place = |number| Place { key: format!("noise-{number}").into(), ..place.clone() };
-        let reads = (0..READS_COUNT).map(|number| BatchItem::Get(Get { place: place(number), r: None, min_ctx: None }));
+        let reads = (0..READS_COUNT)
+            .map(|number| BatchItem::Get(Get { place: place(number), r: None, min_ctx: None, level: None }));
         let deadline_ms = self.dice.pick(&[2, 20, 2_000]);
         let call = Box::new(ClientCall { deadline_ms, request: ClientRequest::Batch(reads.collect()) });
         let attempt = self.trace.events();

@@ -23,7 +23,7 @@ fn split(stage: &mut Stage, nodes_count: usize, side: &[usize]) -> Act {
 
 fn weak(keyspace: KeyspaceId, key: u32) -> Operate {
     let operation = Operation::AddSibling { value: Value::json("1") };
-    Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None }
+    Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None, level: None }
 }
 
 fn write_weakly(stage: &mut Stage, node: usize, keyspace: KeyspaceId, keys: Range<u32>) {
@@ -76,7 +76,7 @@ fn a_later_floor_is_refused() -> bool {
         stage.pause(2 * DAY_S);
     }
     stage.pause(3 * DAY_S);
-    let get = DataRequest::Get(Get { place: Stage::place(keyspace, 0), r: None, min_ctx: None });
+    let get = DataRequest::Get(Get { place: Stage::place(keyspace, 0), r: None, min_ctx: None, level: None });
     let Ok(ClientResponse::Got(got)) = stage.send(0, get) else { panic!("no response") };
     let delete = Operate { operation: Operation::Delete, context: Some(got.context), ..weak(keyspace, 0) };
     stage.send(2, DataRequest::Operate(delete)).is_err()

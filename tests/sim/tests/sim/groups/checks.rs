@@ -41,7 +41,19 @@ fn every_kind_of_request_follows_the_role_and_ends_with_it() {
         let place = teams.place(group, "k");
         let (prefix, cursor, reverse, r, from, to) = Default::default();
         let scope = ScanScope::Collection(place.collection.clone());
-        let scan = Scan { keyspace: teams.app, scope, prefix, cursor, reverse, limit: 9, values: true, r, from, to };
+        let scan = Scan {
+            keyspace: teams.app,
+            scope,
+            prefix,
+            cursor,
+            reverse,
+            limit: 9,
+            values: true,
+            r,
+            from,
+            to,
+            level: None,
+        };
         let find = DataRequest::Find(Box::new(Find { scan: scan.clone(), query: Default::default(), count: false }));
         let watch = DataRequest::Watch(Watch { place: place.clone(), cursor: None, partition: None });
         let reads =

@@ -14,7 +14,7 @@ fn credential(number: u8) -> Credential {
 
 impl World {
     /// Gives a command to a node and runs the simulation until the verdict.
-    fn intend(&mut self, node: usize, command: IntentCommand) -> Result<(), RequestError> {
+    pub(super) fn intend(&mut self, node: usize, command: IntentCommand) -> Result<(), RequestError> {
         self.requests_count += 1;
         let request = RequestId(self.requests_count);
         let deadline = Instant(self.now.0 + 5_000_000);

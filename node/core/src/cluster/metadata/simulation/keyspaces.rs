@@ -14,7 +14,7 @@ fn name(text: &str) -> KeyspaceName {
 
 pub(super) fn create(text: &str) -> KeyspaceCommand {
     let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
-    KeyspaceCommand::Create { name: name(text), spec }
+    KeyspaceCommand::Create { name: name(text), spec, area: None }
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     let info = world.verdicts[&made].clone().unwrap();
     assert_eq!(world.metadata(2).keyspace_by_name(&name("app")), Some(info.clone()));
 
-    let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(60)) };
+    let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(60)), level: None };
     let set = world.change(1, KeyspaceCommand::Set { name: name("app"), change });
     world.run_for(SETTLE);
     let set = world.verdicts[&set].clone().unwrap();
@@ -93,7 +93,7 @@ fn every_reachable_node_shows_an_acknowledged_setting_or_drop() {
     let shown = |world: &World| [0, 1, 2, 3, 4].map(|node| world.metadata(node).keyspace_by_name(&name("app")));
     acknowledged(&mut world, create("app"));
 
-    let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(60)) };
+    let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(60)), level: None };
     let changed = acknowledged(&mut world, KeyspaceCommand::Set { name: name("app"), change });
     assert_eq!(shown(&world)[..], vec![Some(changed); 5]);
 
@@ -227,7 +227,10 @@ fn a_restarted_creator_shows_a_keyspace_only_if_a_majority_has_held_it() {
     world.start(0);
     world.run_for(SETTLE);
     assert!(world.metadata(0).show_keyspace(name("old")).is_ok());
-    assert_eq!(world.metadata(0).show_keyspace(name("new")), Err(RequestError::Unavailable { replied: 1, needed: 2 }));
+    assert_eq!(
+        world.metadata(0).show_keyspace(name("new")),
+        Err(RequestError::Unavailable { replied: 1, needed: 2, region: None })
+    );
 
     world.link(0, 1, true);
     world.run_for(SETTLE);
@@ -242,12 +245,12 @@ fn without_a_majority_no_change_is_acknowledged_and_a_creation_is_withdrawn() {
     assert!(world.verdicts[&made].is_ok());
     world.link(0, 1, false);
     world.link(0, 2, false);
-    let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: None };
+    let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: None, level: None };
     let set = world.change(0, KeyspaceCommand::Set { name: name("app"), change });
     let other = world.change(0, create("other"));
     world.run_for(SETTLE);
     assert_eq!(world.verdicts[&set], Err(RequestError::Unknown { acked: 1, needed: 2 }));
-    assert_eq!(world.verdicts[&other], Err(RequestError::Unavailable { replied: 1, needed: 2 }));
+    assert_eq!(world.verdicts[&other], Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }));
     world.link(0, 1, true);
     world.run_for(SETTLE);
     world.assert_equal();
@@ -317,9 +320,9 @@ fn an_invalid_keyspace_is_refused_at_once() {
         world.verdicts[&request].clone().unwrap_err().code()
     };
     let with = |change: fn(&mut KeyspaceSpec)| match create("app") {
-        KeyspaceCommand::Create { name, mut spec } => {
+        KeyspaceCommand::Create { name, mut spec, .. } => {
             change(&mut spec);
-            KeyspaceCommand::Create { name, spec }
+            KeyspaceCommand::Create { name, spec, area: None }
         }
         KeyspaceCommand::Set { .. } | KeyspaceCommand::Drop { .. } => unreachable!(),
     };
@@ -334,10 +337,10 @@ fn an_invalid_keyspace_is_refused_at_once() {
     {
         let kind = KeyspaceKind::Merging { conflict, quorum: QuorumMode::Strict, ttl_s, ttl_max_s };
         let spec = KeyspaceSpec::new(KeyspaceLayout::Key, kind);
-        assert_eq!(refused(KeyspaceCommand::Create { name: name("app"), spec }), "bad_request");
+        assert_eq!(refused(KeyspaceCommand::Create { name: name("app"), spec, area: None }), "bad_request");
     }
     assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");
-    let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)) };
+    let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)), level: None };
     assert_eq!(refused(KeyspaceCommand::Set { name: name("app"), change }), "unknown_keyspace");
 
     let mut fresh = World::new(1, Setup { nodes_count: 1, expect: 2, seed_node: 0 });

@@ -10,7 +10,7 @@ fn a_query_without_a_quorum_is_unavailable_unless_it_asks_for_fewer_replies() {
     for json in ["{}", r#"{"count":true}"#, r#"{"order":"date"}"#, r#"{"order":"customer"}"#] {
         for mut query in [find(json), across(json)] {
             assert!(
-                matches!(cluster.page(&query), Err(RequestError::Unavailable { replied: 1, needed: 2 })),
+                matches!(cluster.page(&query), Err(RequestError::Unavailable { replied: 1, needed: 2, region: None })),
                 "{query:?}"
             );
             query.scan.r = Some(1);

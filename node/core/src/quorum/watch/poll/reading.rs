@@ -162,7 +162,7 @@ impl ChangePoll {
 }
 
 fn unavailable(tally: &Tally) -> RequestError {
-    RequestError::Unavailable { replied: tally.responses_count(), needed: tally.needed() }
+    RequestError::Unavailable { replied: tally.responses_count(), needed: tally.needed(), region: None }
 }
 
 /// Memory of a reported change without its names, if three replicas report it.

@@ -84,7 +84,7 @@ pub(super) async fn record() -> Vec<Line> {
 }
 
 async fn use_everything(client: &Client) {
-    let class = ReplicationClass { n: 2, r: 0, w: 0 };
+    let class = ReplicationClass::new(2, 0, 0);
     let spec = KeyspaceSpec { class, layout: KeyspaceLayout::Collection, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
     client.set_keyspace("app", KeyspaceChange { ttl_s: Some(None), ..KeyspaceChange::default() }).await.unwrap();

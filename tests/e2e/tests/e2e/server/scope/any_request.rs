@@ -97,7 +97,7 @@ impl Inventory {
         let context = prop::option::of(tampered(select(contexts)).prop_map(EncodedContext));
         (self.places(), context, any::<bool>()).prop_map(|(place, context, is_read)| {
             if is_read {
-                BatchItem::Get(Get { place, r: None, min_ctx: context })
+                BatchItem::Get(Get { place, r: None, min_ctx: context, level: None })
             } else {
                 BatchItem::Operate(replace(place, OWN_VALUE, context))
             }
@@ -123,6 +123,7 @@ impl Inventory {
                     r: None,
                     from: None,
                     to: None,
+                    level: None,
                 }
             },
         )
@@ -174,7 +175,7 @@ fn tampered(real: impl Strategy<Value = Bytes>) -> impl Strategy<Value = Bytes> 
 
 fn replace(place: Place, json: &str, context: Option<EncodedContext>) -> Operate {
     let operation = Operation::Replace { value: Value::json(json.to_owned()) };
-    Operate { place, operation, context, w: None, quorum: None }
+    Operate { place, operation, context, w: None, quorum: None, level: None }
 }
 
 async fn put(caller: &mut Caller, place: Place, json: &str) {
@@ -183,7 +184,8 @@ async fn put(caller: &mut Caller, place: Place, json: &str) {
 
 async fn get(caller: &mut Caller, place: Place) -> Got {
     let response =
-        send_request(caller, ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }))).await;
+        send_request(caller, ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })))
+            .await;
     let Ok(ClientResponse::Got(got)) = response else { panic!("{response:?}") };
     got
 }

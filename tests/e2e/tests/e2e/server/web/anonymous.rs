@@ -38,7 +38,7 @@ impl PublicSite {
         let address = server.facts().local_address;
         let url = format!("shoal://{address}/?ca={}", server.facts().ca_pin);
         let operator = Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
-        let class = ReplicationClass { n: 1, r: 0, w: 0 };
+        let class = ReplicationClass::new(1, 0, 0);
         let spec = KeyspaceSpec {
             class,
             layout: KeyspaceLayout::Collection,
@@ -59,12 +59,24 @@ impl PublicSite {
     }
 
     fn get(&self, collection: &'static str) -> ClientRequest {
-        ClientRequest::Data(DataRequest::Get(Get { place: self.place(collection), r: None, min_ctx: None }))
+        ClientRequest::Data(DataRequest::Get(Get {
+            place: self.place(collection),
+            r: None,
+            min_ctx: None,
+            level: None,
+        }))
     }
 
     fn add(&self, collection: &'static str) -> ClientRequest {
         let (place, operation) = (self.place(collection), Operation::CounterAdd { by: 1 });
-        ClientRequest::Data(DataRequest::Operate(Operate { place, operation, context: None, w: None, quorum: None }))
+        ClientRequest::Data(DataRequest::Operate(Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        }))
     }
 }
 

@@ -91,12 +91,10 @@ impl Page {
 
 /// Creates a keyspace and returns a key in it.
 pub(super) async fn place(page: &mut Page) -> Place {
-    let spec = KeyspaceSpec {
-        class: ReplicationClass { n: 1, r: 0, w: 0 },
-        kind: KeyspaceKind::merging(Conflict::Lww),
-        ..USUAL
-    };
-    let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec });
+    let spec =
+        KeyspaceSpec { class: ReplicationClass::new(1, 0, 0), kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
+    let creation =
+        ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec, area: None });
     let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else { panic!("no keyspace") };
     Place { keyspace: keyspace.id, collection: "".into(), key: "ada".into() }
 }

@@ -58,7 +58,7 @@ impl Scene {
         self.handle(ProposerInput::Proposed(ProposalRequest {
             from: tenant,
             deadline: self.now + Duration::from_secs(60),
-            partition: Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 0 },
+            partition: Partition { class: ReplicationClass::new(3, 2, 2), index: 0 },
             tenant,
             may_only_remove: false,
             proposal: Proposal { place, write, is_failover: false },
@@ -85,7 +85,7 @@ impl Scene {
             clock_step_ms: None,
             calendar: Calendar::default(),
             me: NodeId(1),
-            rings: &Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
+            rings: &Rings::new(&[Layout::new(Intent::of(nodes), stores)], None).unwrap(),
             view: ViewId(0),
             alive: &(1..=3).map(NodeId).collect(),
             suspects: &BTreeSet::new(),
@@ -98,6 +98,7 @@ impl Scene {
             quotas: &Default::default(),
             context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: &DigestKey([2; 32]),
+            region: "",
         };
 
         let mut effects = Vec::new();

@@ -1,0 +1,238 @@
+//! Areas: how a new keyspace gets one, and how an operator changes their regions.
+//!
+//! Shape: an area exists while a keyspace uses it. A proposed keyspace claims the area's number in its class. Once a
+//! majority holds the proposal, its creator knows every earlier claim, and publishes the area if there is none.
+//! Source: docs/design/regions.md#areas. Invariant: a number changes its meaning only while no keyspace uses it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::client::{KeyspaceInfo, KeyspaceSpec};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::layout::{AreaRecord, Intent, NodeRole, NodeState};
+use shoal_protocol::region::{Area, REGIONS_COUNT_MAX, check_name};
+use shoal_protocol::time::Hlc;
+
+use super::keyspaces::KeyspaceRecord;
+use super::state::{MetadataState, fingerprint};
+
+/// The area that a proposed keyspace will use.
+#[derive(Clone, Debug)]
+pub(super) enum AreaClaim {
+    Default,
+    /// That of another keyspace, in this generation.
+    Shared(u64),
+    New(Area, Hlc),
+}
+
+impl MetadataState {
+    /// Returns the areas that are in use, by number; none if no region is named.
+    #[must_use]
+    pub fn areas(&self) -> BTreeMap<u8, AreaRecord> {
+        let mut areas = self.intent().areas;
+        let used = self.used_areas();
+        areas.retain(|number, _| used.contains(number));
+        areas
+    }
+
+    /// Returns the intent of the target.
+    pub(super) fn intent(&self) -> Intent {
+        self.target().map(|target| target.intent().clone()).unwrap_or_default()
+    }
+
+    fn used_areas(&self) -> BTreeSet<u8> {
+        let established = self.keyspaces.records.values().filter(|record| record.is_established);
+        established.map(area_of).chain([0]).collect()
+    }
+
+    fn area_named(&self, name: &str) -> Option<(u8, AreaRecord)> {
+        self.areas().into_iter().find(|(_, record)| record.area.name == name)
+    }
+
+    /// Chooses the area of a new keyspace, and completes its class.
+    pub(super) fn claim_area(
+        &self,
+        spec: &mut KeyspaceSpec,
+        wanted: Option<Area>,
+        hlc: Hlc,
+    ) -> Result<AreaClaim, RequestError> {
+        let intent = self.intent();
+        // Without regions, a class of its own would only cost partitions.
+        spec.class.is_spread = spec.kind.has_votes() && (wanted.is_some() || intent.areas.contains_key(&0));
+        spec.class.area = 0;
+        let Some(wanted) = wanted else { return Ok(AreaClaim::Default) };
+        let name = &wanted.name;
+        check_name(name)?;
+
+        if let Some((number, known)) = self.area_named(name) {
+            let differs = !wanted.regions.is_empty() && wanted.regions != known.area.regions;
+            if differs || (wanted.is_confined && !known.area.is_confined) {
+                return Err(bad(format!("area `{name}` exists with other settings; name another area")));
+            }
+            spec.class.area = number;
+            return Ok(AreaClaim::Shared(known.generation));
+        }
+        if name == Area::DEFAULT {
+            return Err(bad(UNNAMED.into()));
+        }
+        check_regions(&wanted, &intent)?;
+
+        // The search begins at a hash, so that concurrent claims meet if they have one name, and rarely otherwise.
+        let claimed: BTreeSet<u8> = self.keyspaces.records.values().map(area_of).collect();
+        let start = fingerprint(name.as_bytes()) as u8;
+        let free = (start..=u8::MAX).chain(0..start).find(|number| *number != 0 && !claimed.contains(number));
+        let max = u64::from(u8::MAX);
+        spec.class.area = intent.area_named(name).or(free).ok_or_else(|| RequestError::Limit {
+            limit: "areas".into(),
+            actual: max + 1,
+            max,
+        })?;
+        Ok(AreaClaim::New(wanted, hlc))
+    }
+
+    /// Checks a claim that a majority holds, and publishes a new area. Returns false while too many layouts are active.
+    pub(super) fn settle_claim(&mut self, info: &KeyspaceInfo, claim: &AreaClaim) -> Result<bool, RequestError> {
+        let (intent, number) = (self.intent(), info.spec.class.area);
+        let is_valid = match claim {
+            AreaClaim::Default => !is_tied(&info.spec) || intent.regions_of(0).len() == 1,
+            AreaClaim::Shared(generation) => {
+                self.areas().get(&number).is_some_and(|known| known.generation == *generation)
+            }
+            AreaClaim::New(area, _) => {
+                check_regions(area, &intent)?;
+                intent.area_named(&area.name).is_none_or(|known| known == number)
+                    && self.keyspaces.records.iter().all(|(id, other)| *id == info.id || area_of(other) != number)
+            }
+        };
+        if !is_valid {
+            return Err(RequestError::NotServing {
+                reason: "the areas were changed at the same time; try again".into(),
+            });
+        }
+
+        let AreaClaim::New(area, hlc) = claim else { return Ok(true) };
+        let generation = intent.areas.get(&number).map_or(0, |last| last.generation).saturating_add(1).max(hlc.0);
+        let areas = BTreeMap::from([(number, AreaRecord { generation, revision: 0, area: area.clone() })]);
+        Ok(self.may_publish() && self.publish(&Intent { areas, ..Intent::default() }, |_| false))
+    }
+
+    /// Returns the change that gives an area these settings.
+    pub(super) fn area_change(&self, area: Area) -> Result<Intent, RequestError> {
+        let Some((number, known)) = self.area_named(&area.name) else {
+            let unknown = format!("no keyspace uses an area `{:.64}`; see `shoal region status`", area.name);
+            return Err(bad(if area.name == Area::DEFAULT { UNNAMED.into() } else { unknown }));
+        };
+        check_regions(&area, &self.intent())?;
+        let tied = self.keyspaces.records.values().find(|one| area_of(one) == number && is_tied(&one.created_as));
+        if let Some(KeyspaceRecord { name, .. }) = tied.filter(|_| area.regions.len() > 1) {
+            return Err(refused(format!(
+                "the consistent keyspace `{name}` was created before regions were named, and cannot span several; \
+                 back it up, drop it and restore it first"
+            )));
+        }
+        Ok(Intent { areas: BTreeMap::from([(number, known.changed_to(area))]), ..Intent::default() })
+    }
+
+    /// Returns the change that puts all nodes without a region into this one.
+    pub(super) fn region_naming(&self, region: &str) -> Result<Intent, RequestError> {
+        check_name(region)?;
+        self.check_nothing_staged()?;
+        let intent = self.intent();
+        let mut change = roles_changed(&intent, "", |role| role.region = region.into());
+        if change.nodes.is_empty() && !intent.has_members_in(region) {
+            return Err(refused("all nodes have a region, and that never changes".into()));
+        }
+
+        let unnamed = AreaRecord::first(vec![String::new()]);
+        let known = intent.areas.get(&0).unwrap_or(&unnamed);
+        let mut seen = BTreeSet::new();
+        let named = known.area.regions.iter().map(|one| if one.is_empty() { region } else { one.as_str() });
+        let regions = named.filter(|one| seen.insert(*one)).map(str::to_owned).collect();
+        change.areas.insert(0, known.changed_to(Area { regions, ..known.area.clone() }));
+        Ok(change)
+    }
+
+    /// Returns the change by which a region's nodes leave. It stays only in the areas that have no other region.
+    pub(super) fn region_removal(&self, region: &str) -> Result<Intent, RequestError> {
+        check_name(region)?;
+        let mut change = roles_changed(&self.intent(), region, |role| role.state = NodeState::Leaving);
+        if change.nodes.is_empty() {
+            return Err(refused(format!("no node is in region `{region}`; see `shoal region status`")));
+        }
+        if self.intent().holders().iter().all(|(_, role)| role.region == region) {
+            return Err(refused(format!("`{region}` is the only region")));
+        }
+        for (number, known) in self.areas() {
+            let mut area = known.area.clone();
+            area.regions.retain(|listed| listed != region);
+            if !area.regions.is_empty() {
+                change.areas.insert(number, known.changed_to(area));
+            }
+        }
+        Ok(change)
+    }
+
+    /// Refuses a change that takes the last member from an area.
+    pub(super) fn check_areas_keep_members(&self, change: &Intent) -> Result<(), RequestError> {
+        let before = self.intent();
+        let after = before.join(change);
+        let has_members =
+            |intent: &Intent, area: u8| intent.regions_of(area).iter().any(|one| intent.has_members_in(one));
+        let emptied =
+            self.used_areas().into_iter().find(|area| has_members(&before, *area) && !has_members(&after, *area));
+        emptied.map_or(Ok(()), |number| {
+            let name = before.area(number).map_or(Area::DEFAULT, |area| area.name.as_str());
+            Err(refused(format!(
+                "no node would be left to hold the data of area `{name}`; add a node or a region to it first"
+            )))
+        })
+    }
+
+    fn check_nothing_staged(&self) -> Result<(), RequestError> {
+        if self.staged().is_empty() { Ok(()) } else { Err(refused("commit the staged changes first".into())) }
+    }
+}
+
+/// Returns the roles of a region's nodes after a change.
+fn roles_changed(intent: &Intent, region: &str, change: impl Fn(&mut NodeRole)) -> Intent {
+    let mut nodes = intent.nodes.clone();
+    nodes.retain(|_, role| role.region == region);
+    for role in nodes.values_mut() {
+        let before = role.clone();
+        change(role);
+        role.revision = role.revision.saturating_add(u32::from(!role.means(&before)));
+    }
+    Intent::of(nodes)
+}
+
+fn check_regions(area: &Area, intent: &Intent) -> Result<(), RequestError> {
+    let count = area.regions.len();
+    if !(1..=REGIONS_COUNT_MAX).contains(&count) || BTreeSet::from_iter(&area.regions).len() < count {
+        return Err(bad(format!("area `{}` needs 1 to {REGIONS_COUNT_MAX} different regions", area.name)));
+    }
+    for region in &area.regions {
+        check_name(region)?;
+        if !intent.has_members_in(region) {
+            return Err(bad(format!("no member is in region `{region}`; see `shoal region status`")));
+        }
+    }
+    Ok(())
+}
+
+const fn area_of(record: &KeyspaceRecord) -> u8 {
+    record.created_as.class.area
+}
+
+/// Returns whether a keyspace is tied to one region: it votes, but has the class of keyspaces that merge.
+const fn is_tied(spec: &KeyspaceSpec) -> bool {
+    spec.kind.has_votes() && !spec.class.is_spread
+}
+
+const fn bad(reason: String) -> RequestError {
+    RequestError::BadRequest { reason }
+}
+
+const fn refused(reason: String) -> RequestError {
+    RequestError::LayoutRefused { reason }
+}
+
+const UNNAMED: &str = "the first nodes have no region; run `shoal region name NAME` first";
