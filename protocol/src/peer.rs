@@ -6,6 +6,7 @@
 //! Invariant: a response never shows or confirms anything that is not synced at the responding replica
 //! (docs/design/storage.md#the-visible-object).
 
+mod acks;
 mod refusal;
 mod scan;
 mod stream;
@@ -24,11 +25,9 @@ use crate::client::{OfflineTerms, QuorumMode};
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
 use crate::healing::RepairReport;
 use crate::id::{
-    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, RefillCount, ReplicationClass, Tenant,
-    ViewId,
+    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, ReplicationClass, Tenant, ViewId,
 };
 use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
-use crate::layout::StoreMark;
 use crate::member::Member;
 use crate::object::{Digest, Footprint, Operation};
 use crate::quota::{SubtreeBytes, UsageRequest};
@@ -37,6 +36,7 @@ use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
 
+pub use acks::{Applied, RelayedAck, StoreGeneration};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;
@@ -602,32 +602,6 @@ pub struct ProcessSeen {
     pub boot_nonce: u64,
 }
 
-/// An acknowledgement. It says which store has the data, and which other holders of the partition have new
-/// stores.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
-    /// Store of the responding replica that has the data.
-    pub store: StoreGeneration,
-    /// Number of that store on its node.
-    pub cell: u8,
-    /// Position in the store's change feed: the delta is there at this lsn or later.
-    pub lsn: Lsn,
-    /// The newest store generation that this replica knows of each other holder of the partition, at the time of the
-    /// response. A missing holder still has its first store.
-    pub known: Vec<(NodeId, StoreGeneration)>,
-}
-
-/// An acknowledgement that a relay passes on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RelayedAck {
-    /// The node that has stored the write.
-    pub node: NodeId,
-    /// The primary for which it keeps a hint, if it is a fallback.
-    pub kept_for: Option<NodeId>,
-    /// Its acknowledgement.
-    pub applied: Applied,
-}
-
 /// How far the stores of a process are synced. A later process of the node that has less runs on an outdated copy
 /// (docs/decisions/0016-leases-are-confirmed-by-witnesses.md).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -638,27 +612,4 @@ pub struct SyncedStores {
     pub incarnation: Actor,
     /// The last synced lsn of each store, by store number.
     pub held: Vec<Lsn>,
-}
-
-/// The store with which a node holds a partition, and how often that store had to be refilled. The greater of two
-/// store generations of a node is the later one. Data that was acknowledged under an earlier one may be gone
-/// (docs/design/data-model.md#actors).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct StoreGeneration {
-    /// Number of stores that the node announced after the one in its first layout, as the cluster metadata counts
-    /// them.
-    pub generation: u64,
-    /// The store's incarnation. It orders two stores that were announced independently, as in the cluster
-    /// metadata.
-    pub incarnation: Actor,
-    /// How often the store lost all or a part of the partition, or gave it up, and got it back.
-    pub refill: RefillCount,
-}
-
-impl StoreGeneration {
-    /// Returns the store without the refill count.
-    #[must_use]
-    pub const fn mark(&self) -> StoreMark {
-        StoreMark { generation: self.generation, incarnation: self.incarnation }
-    }
 }
