@@ -109,7 +109,7 @@ async fn built(keyspace: &Keyspace, mut info: IndexInfo) -> Result<IndexInfo, Fa
         sleep(pause).await;
         pause = (pause * 2).min(PAUSE_LONGEST);
 
-        let found = keyspace.indexes().await?.into_iter().find(|listed| listed.index == info.index);
+        let found = keyspace.indexes().await?.into_iter().find(|listed| listed.index.id == info.index.id);
         info = found.ok_or_else(|| Failure::new(NOT_FOUND, format!("index {name} was dropped")))?;
     }
     bar.finish_and_clear();

@@ -80,7 +80,7 @@ fn chaos_refills_a_wiped_node_and_returns_the_output_and_exit_code_of_its_comman
     assert_eq!((done.code, done.out.as_str(), wiped_count()), (Some(42), "1\n", 1), "{done:?}");
     assert!(done.err.contains("wipe n") && done.err.contains("the replicas agree"), "{done:?}");
 
-    dev.run(&["keyspace", "create", "weak", "--w", "1", "--r", "3"]).ok();
+    dev.run(&["keyspace", "create", "weak", "--conflict", "lww", "--w", "1", "--r", "3"]).ok();
     let done = chaos("8", "true");
     assert_eq!((done.code, wiped_count()), (Some(0), 1), "{done:?}");
     assert!(done.err.contains("kill n"), "{done:?}");
