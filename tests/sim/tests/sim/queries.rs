@@ -168,9 +168,8 @@ fn rows_with_equal_terms_are_all_found() -> bool {
 fn a_combination_of_two_writes_is_found() -> bool {
     let mut replicas = Replicas::indexed(&["b", "a"]);
     replicas.put(WITHOUT_0, "x.b", "1");
-    for node in ALL {
-        replicas.stage.act(Act::Hush(*node, Talk::Handoff));
-    }
+    // The coordinator keeps its hint. This replaces its earlier `Hush`, so the other two keep anti-entropy off.
+    replicas.stage.act(Act::Hush(0, Talk::Handoff));
     replicas.stage.act(Act::Crash(1));
     replicas.stage.pause(30);
     let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };

@@ -38,6 +38,8 @@ fn a_node_is_not_ready_until_it_has_rebuilt_its_lost_disk() {
     stage.write(app, 0..10, None);
     assert_eq!(ready_after(&mut stage, &[Wipe(2), Hush(2, Talk::Repair), Boot(2)]), [true, true, false]);
     stage.act(Hear(2));
+    // The last dropped request must time out first, and each timeout has made the next one longer.
+    stage.pause(240);
     stage.rest();
     assert_eq!(ready_after(&mut stage, &[]), [true; 3]);
 }
