@@ -50,7 +50,7 @@ export class Totals {
       const total = this.#totals[at];
       const value = name === 'sum' ? unscaled(total) : total && ((isNumber(total[1]) && unscaled(scaled(total[1]))) || total[1]);
       const limit = name === 'sum' ? 'sum_digits' : 'min_max_bytes';
-      if (value === undefined) result.error ??= new ShoalError('limit', `\`${text}\` exceeds ${limit}`, { limit });
+      if (value === undefined) result.error ??= new ShoalError('limit', `limit \`${limit}\` exceeded by \`${text}\``);
       else result[name] = { ...result[name], [text]: parse(stringify(value)) };
     }
     return result;

@@ -58,11 +58,12 @@ test('the shared cases give the same fields and aggregates here, live and at a n
     assert.deepEqual(list.live({ select }).value, rows);
     for (const fromNodes of [false, true]) assert.deepEqual((await list.find({ select }, { fromNodes })).rows, rows);
   }
+  const limitOf = ({ code, message }) => code === 'limit' && /^limit `(\w+)`/.exec(message)[1];
   for (const [at, { query, result, limit }] of CASES.aggregates.entries()) {
     const [list, expected] = [await stored(`aggregates${at}`, EXACT.aggregates[at].documents), limit ?? { sum: {}, min: {}, max: {}, ...result }];
     const { complete, error, ...live } = list.live(query).value;
-    assert.deepEqual([complete, error?.problem.limit ?? live], [true, expected]);
-    for (const fromNodes of [false, true]) assert.deepEqual(await list.aggregate(query, { fromNodes }).catch((error) => error.problem.limit), expected);
+    assert.deepEqual([complete, error ? limitOf(error) : live], [true, expected]);
+    for (const fromNodes of [false, true]) assert.deepEqual(await list.aggregate(query, { fromNodes }).catch(limitOf), expected);
   }
 });
 
@@ -198,7 +199,7 @@ test('offline and after a reload, random queries on real data give the rows of S
   const results = await page.evaluate(async (sample) => {
     const run = async (list, { query, aggregates }) => ({
       found: (await list.find(query)).rows.map(({ key, fields }) => (fields ? [key, fields] : key)),
-      totals: await list.aggregate({ ...query, select: null, ...aggregates }),
+      totals: await list.aggregate({ ...query, select: null, limit: undefined, ...aggregates }),
     });
     const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map((one) => run(shoal.collection(`docs/${name}`, { keep: false }), one)));
     return JSON.stringify(await Promise.all(all));
