@@ -17,6 +17,7 @@ mod call;
 mod hot;
 mod invariants;
 mod metrics;
+mod relaying;
 mod tasks;
 mod timers;
 
@@ -45,7 +46,7 @@ use crate::quorum::flow_control::Flow;
 use crate::quorum::op::Op;
 use crate::quorum::read::hedge::Hedge;
 use crate::quorum::step::StepCounters;
-pub(crate) use crate::quorum::validate::{clock_dispute, clock_step, names, session_lives};
+pub(crate) use crate::quorum::validate::{clock_dispute, clock_step, names, residency, session_lives};
 use crate::quorum::watch::shared::SharedPolls;
 use crate::quorum::write::hint_authors::HintAuthors;
 use crate::quorum::write::validators::FullReplicas;
@@ -232,7 +233,7 @@ impl<T: Copy> Coordinator<T> {
         let Some(sent) = sent else { return self.abandoned.on_response(request_id) };
         let took = cluster.now.instant.since(sent.at);
         self.metrics.on_response(sent.to, &response, took);
-        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && sent.to != cluster.me {
+        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && sent.to != cluster.me && cluster.crossing(sent.to).is_zero() {
             self.hedge.record(sent.to, took);
         }
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
@@ -387,7 +388,7 @@ impl<T: Copy> Coordinator<T> {
             pending_handoffs: Vec::new(),
             wake: None,
             noted: StepCounters::default(),
-            may_linger: entry.lingers || self.lingering_count < LINGERING_MAX && !self.flow.is_backed_up(),
+            may_linger: entry.lingers || may_linger(cluster, self.lingering_count) && !self.flow.is_backed_up(),
             response_bytes_max: self.budget.response_bytes_max(),
             shared_polls: &mut self.shared_polls,
             op: id,
@@ -450,6 +451,7 @@ impl<T: Copy> Coordinator<T> {
         if reads_rows {
             self.read_rows(cluster, id, out);
         }
+self.shed_relay(cluster, id, out);
     }
 
     /// Drops an operation that has responded and waits for no more replicas.
@@ -483,6 +485,12 @@ impl<T: Copy> Coordinator<T> {
             self.abandon_requests(now, &entry);
         }
     }
+}
+
+/// Returns whether one more write may wait for acks. Each 100 ms to the farthest region add `LINGERING_MAX`, up to three times.
+fn may_linger(cluster: ClusterView<'_>, lingering_count: usize) -> bool {
+    let steps = (lingering_count / LINGERING_MAX) as u128;
+    steps == 0 || (steps <= 3 && cluster.far.keys().any(|node| cluster.crossing(*node).as_millis() >= 100 * steps))
 }
 
 /// With more open requests, a read does not wait for late replicas after its response.

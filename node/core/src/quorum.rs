@@ -1,8 +1,8 @@
 //! Quorum operations: each one asks the replicas of a key or a range, and counts their responses.
 //!
 //! Shape: `validate` checks a request, which then becomes an `Op`: a `read`, `write`, `proposing`, `scan`, `watch` or `backup`.
-//! The coordinator calls it for every event, with an `OpContext` that collects its requests to replicas. `tally` counts
-//! the responses, and `flow_control` limits what is in flight to one node.
+//! The coordinator calls it for every event, with an `OpContext` that collects its requests to replicas. `scope` chooses
+//! the replica sets, `tally` counts the responses, and `flow_control` limits what is in flight to one node.
 //! Source: docs/design/requests.md.
 //! Invariant: an operation does not know whether a client or a task waits for it.
 
@@ -14,6 +14,7 @@ pub(crate) mod op;
 mod proposing;
 pub(crate) mod read;
 pub(crate) mod scan;
+mod scope;
 pub(crate) mod size;
 pub(crate) mod step;
 mod tally;
@@ -27,9 +28,9 @@ use shoal_protocol::error::{RequestError, Resource};
 
 pub use self::cluster_view::ClusterView;
 pub use self::effect::{Effect, OutgoingRequest, PendingHandoff};
+pub(crate) use self::scope::{Scope, majorities};
 pub(crate) use self::step::{OpContext, Step};
 pub(crate) use self::tally::Tally;
-pub(crate) use self::validate::majorities;
 pub(crate) use self::write::acks::WriteAcks;
 
 /// Identifies an operation or a task in flight. A later one has a greater id.

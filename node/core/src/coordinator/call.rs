@@ -20,6 +20,8 @@ pub(super) enum Origin {
     Outside(Option<Permit>),
     /// To the task that has started the request with this index. A scan gets the reads of its keys in the same way.
     Task { id: OpId, index: usize },
+    /// To the node in another region whose `Relay` request has this number.
+    Relay(u64),
 }
 
 /// The place that is reserved for the response to a request.
@@ -51,12 +53,15 @@ impl<T: Copy> Coordinator<T> {
         let is_for_page = parent.is_some_and(|scan| self.ops.get(&scan).is_some());
         let (Some(entry), now) = (self.ops.get_mut(&id), cluster.now.instant) else { return };
         let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
-        if matches!(step, Step::Respond(Ok(_))) {
+        if matches!(step, Step::Respond(Ok(_))) && !matches!(entry.origin, Some(Origin::Relay(_))) {
             self.metrics.reached(&entry.op, now.since(entry.began));
         }
         if let Step::Respond(result) = step
             && let Some(origin) = entry.origin.take()
         {
+            if let (Origin::Relay(number), Op::Write(write)) = (origin, &mut entry.op) {
+                out.push(Effect::Relayed { number, response: write.relay_response() });
+            }
             let mut rest = entry.reservation.account().reservation();
             // The client's connection stops counting the request now, but a write may still wait for its first replica.
             if let Op::Write(write) = &entry.op
@@ -68,8 +73,8 @@ impl<T: Copy> Coordinator<T> {
             let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
             let read_after = if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
             match (entry.op.unconfirmed_keyspace(), read_after, result) {
-                (_, Some(place), Ok(ClientResponse::Written(written))) => {
-                    let task = ReadAfterWrite::new(*place, written, entry.op.is_relaxed());
+                (_, Some((place, scope)), Ok(ClientResponse::Written(written))) => {
+                    let task = ReadAfterWrite::new(*place, scope, written, entry.op.is_relaxed());
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
                     self.start_task(cluster, reply, node.with(Task::ReadAfterWrite(Box::new(task))), out);
                 }
@@ -103,6 +108,8 @@ impl<T: Copy> Coordinator<T> {
                 }
                 out.push(Effect::Respond { to: caller, result, reservation });
             }
+            // The acks were sent when the write ended, before any read that follows it.
+            Origin::Relay(_) => {}
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);

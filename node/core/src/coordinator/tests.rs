@@ -35,6 +35,7 @@ mod nearest;
 mod partial_reads;
 mod pending_handoffs;
 mod queries;
+mod regions;
 mod scanning;
 mod shared_polls;
 mod shares;
@@ -131,7 +132,7 @@ impl Scene {
             quotas: &self.quotas,
             context_keys: &self.keys,
             digest_key: &self.digest_key,
-            region: "",
+            region: self.rings.region_of(NodeId(1)),
         };
 
         let mut out = Vec::new();
@@ -157,6 +158,7 @@ impl Scene {
                 Effect::PendingHandoff(PendingHandoff { target, by, lsn: None, .. }) => {
                     format!("{} runs anti-entropy with {}\n", by.0, target.0)
                 }
+Effect::Relayed { response, .. } => format!("response {}\n", said(&response)),
                 Effect::ExchangeMetadata { with } => format!("exchange metadata with {}\n", with.0),
             });
         }

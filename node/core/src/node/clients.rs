@@ -23,7 +23,7 @@ use shoal_protocol::time::{Day, Instant, Now};
 use super::{ClientTag, Effect, Node, Principal};
 use crate::admission::Reservation;
 use crate::cluster::metadata::{IntentCommand, SessionKey};
-use crate::coordinator::{Call, names, session_lives};
+use crate::coordinator::{Call, names, residency, session_lives};
 use crate::report::{self, GatherRequest, Topic};
 
 /// A client that waits for a response until a deadline.
@@ -201,12 +201,42 @@ impl Node {
         let info = self.cluster.metadata.keyspace_by_id(place.keyspace).ok_or(gone)?;
         names(&place.collection, &place.key)?;
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
+        if let Err(mut error) = residency(info, self.cluster.metadata.region()) {
+            self.redirect(&mut error);
+            return Err(error);
+        }
         let partition = place.partition(info.spec.class);
         // The response contains the object of each replica.
         let reservation = client.account.reserve(self.budget.merged_response_bytes());
         let reservation = reservation.filter(|_| self.gatherings.admits_key(now, client.account.tenant()));
         let reservation = reservation.ok_or(RequestError::overloaded(Resource::Requests))?;
         Ok((Topic::Key(place, partition), reservation))
+    }
+
+    /// Completes the `wrong_region` errors in a result. The coordinator knows no addresses.
+    pub(super) fn add_addresses(&self, result: &mut Result<ClientResponse, RequestError>) {
+        if let Err(error) = result {
+            self.redirect(error);
+        } else if let Ok(ClientResponse::Batch(items)) = result {
+            for error in items.iter_mut().filter_map(|item| item.as_mut().err()) {
+                self.redirect(error);
+            }
+        }
+    }
+
+    /// Adds the addresses of a few nodes to a `wrong_region` error, the reachable and near ones first.
+    fn redirect(&self, error: &mut RequestError) {
+        let (RequestError::WrongRegion { regions, addresses }, Some(rings)) = (error, &self.cluster.rings) else {
+            return;
+        };
+        let peers = &self.cluster.peers;
+        let mut members: Vec<_> = peers.gossip.members().map(|(member, _)| member).collect();
+        members
+            .retain(|member| rings.lists(member.node) && regions.iter().any(|one| one == rings.region_of(member.node)));
+        members
+            .sort_by_key(|member| (!peers.alive.contains(&member.node), peers.gossip.far().get(&member.node).copied()));
+        *addresses =
+            members.iter().take(REDIRECT_NODES_MAX).flat_map(|member| member.advertise_client.clone()).collect();
     }
 
     pub(super) fn not_serving(&self) -> RequestError {
@@ -226,6 +256,8 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
     *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
+/// Most nodes that a `wrong_region` error names. Guess: one of them can be reached.
+const REDIRECT_NODES_MAX: usize = 3;
 /// Members have half of this time to confirm a status. Guess: more than a round trip around the world.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
 /// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.

@@ -81,10 +81,12 @@ impl Node {
         self.measuring.next_at = (!is_idle).then_some(now + PERIOD);
 
         let cluster = &self.cluster;
-        // During a rebalancing, only the old replicas are known to have the rows.
+        // During a rebalancing, only the old replicas are known to have the rows. Those of this region come first.
         let replicas = |partition| {
             let ring = cluster.rings.as_ref().and_then(|rings| rings.iter().last());
-            let owners = ring.into_iter().flat_map(|ring| ring.preference(partition).primaries.iter().copied());
+            let own = ring.map_or(&[][..], |ring| ring.own_set(partition, cluster.metadata.region()).primaries);
+            let all = ring.into_iter().flat_map(|ring| &ring.preference(partition).primaries);
+            let owners = own.iter().chain(all.filter(|node| !own.contains(*node))).copied();
             owners.filter(|node| cluster.peers.alive.contains(node) && !cluster.replaced.contains_key(node)).collect()
         };
         for (to, request) in self.measuring.rounds.begin(now, &cluster.quotas, &cluster.peers.alive, replicas) {

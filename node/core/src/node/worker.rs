@@ -11,6 +11,7 @@ mod batches;
 mod clients;
 mod peers;
 mod proposer;
+mod relays;
 mod routing;
 mod scheduling;
 
@@ -23,6 +24,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use self::batches::Batches;
 use self::clients::Accounts;
+use self::relays::RelaySenders;
 pub(super) use self::routing::WorkerWork;
 use self::scheduling::Scheduling;
 use shoal_storage::CellId;
@@ -88,6 +90,7 @@ pub(super) struct WorkerState {
     pub(super) cpu: Scheduling,
     accounts: Accounts,
     batches: Batches,
+    relay_senders: RelaySenders,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
     /// The requests of clients, and the requests to replicas that were made for clients.
@@ -212,6 +215,7 @@ impl WorkerState {
             others: WorkerLoad::default(),
             requests_count: 0,
             acked: Acked::default(),
+            relay_senders: RelaySenders::new(),
             pending_handoffs: Vec::new(),
             handoffs_due: Instant(0),
             work: VecDeque::new(),

@@ -110,6 +110,7 @@ fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
     cluster.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
     let mut owners = cluster.rings.owners(key.partition());
     order_proposers(&key.place(), &mut owners);
+    cluster.prefer_first_region(key.partition(), &mut owners);
     let reachable = owners.iter().filter(|node| cluster.alive.contains(node));
     (0..).zip(reachable).find_map(|(rank, node)| (*node == cluster.me).then_some(rank))
 }

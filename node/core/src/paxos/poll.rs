@@ -63,7 +63,7 @@ impl Poll {
             waiting: SortedMap::new(),
             granted: SortedMap::new(),
             acks: WriteAcks::default(),
-            tally: majorities(cluster.rings, partition),
+            tally: majorities(cluster, partition),
             is_full: false,
             began: cluster.now.instant,
             wake: cluster.now.instant,

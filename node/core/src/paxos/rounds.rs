@@ -136,7 +136,7 @@ impl<T> Proposer<T> {
             + if sends_to_all {
                 poll_patience(queue.failures_count)
             } else {
-                HEDGE_AFTER + at.cluster.farthest().round_trip()
+                HEDGE_AFTER + at.cluster.farthest(queue.partition).round_trip()
             };
         queue.poll = Some(poll);
         self.advance(at, queue);

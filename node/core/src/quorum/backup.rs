@@ -21,7 +21,7 @@ use shoal_storage::rules::Rule;
 
 use super::size::keys_bytes;
 use super::tally::Tally;
-use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
+use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
 
 /// One request for changed keys, in flight.
 #[derive(Debug)]
@@ -29,6 +29,7 @@ pub(crate) struct ChangeListing {
     keyspace: KeyspaceId,
     partition: Partition,
     r: Option<u8>,
+    scope: Scope,
     tally: Tally,
     /// The replicas that have not responded, each with the client's position.
     waiting: SortedMap<NodeId, Option<FeedPosition>>,
@@ -52,7 +53,10 @@ impl ChangeListing {
         validate::no_replies(r.filter(|_| spec.kind.has_votes()))?;
 
         let partition = Partition { class: spec.class, index };
-        let readable = cluster.readable_replicas(partition);
+        let scope = Scope::Client(spec.level);
+        let (tally, _) = scope.quorum(cluster, partition, r, |numbers| numbers.r)?;
+        let mut readable = cluster.rings.owners(partition);
+        readable.retain(|node| tally.lists(*node) && cluster.is_readable(*node));
         let waiting: SortedMap<_, _> = match after {
             Some(after) => {
                 after.into_iter().filter(|at| readable.contains(&at.node)).map(|at| (at.node, Some(at))).collect()
@@ -63,7 +67,8 @@ impl ChangeListing {
             keyspace,
             partition,
             r,
-            tally: validate::quorum(cluster.rings, partition, r, |numbers| numbers.r)?.0,
+            scope,
+            tally,
             unasked: waiting.keys().copied().collect(),
             waiting,
             readable,
@@ -93,7 +98,7 @@ impl ChangeListing {
 
     /// Adds the quorums of newly active layouts.
     pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
-        if let Ok((tally, _)) = validate::quorum(cx.cluster.rings, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r) {
             self.tally.add_quorums(tally);
         }
     }
@@ -156,7 +161,8 @@ impl ChangeListing {
         // An outage must not look like a gap, after which the backup would read the whole partition.
         let (replied, needed) = self.tally.reach(|node| self.readable.contains(node));
         if replied < needed {
-            return self.fail(RequestError::Unavailable { replied, needed, region: None });
+            let error = cx.cluster.unavailable(self.partition, &self.tally, |node| self.readable.contains(node));
+            return self.fail(error);
         }
 
         let Some(mut page) = self.page.take() else { return Step::Pending };
@@ -189,8 +195,8 @@ pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), Request
 
 /// Returns a tally that needs each of the pinned replicas. Fails if one of them cannot be read.
 pub(super) fn all_of(cluster: ClusterView<'_>, partition: Partition, pinned: &[NodeId]) -> Result<Tally, RequestError> {
-    let mut replicas = cluster.readable_replicas(partition);
-    replicas.retain(|node| pinned.contains(node));
+    let mut replicas = cluster.rings.owners(partition);
+    replicas.retain(|node| pinned.contains(node) && cluster.is_readable(*node));
     let (replied, needed) = (saturating_u8(replicas.len()), saturating_u8(pinned.len()));
     if replied < needed {
         return Err(RequestError::Unavailable { replied, needed, region: None });

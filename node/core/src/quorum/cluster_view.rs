@@ -1,11 +1,13 @@
 //! What the coordinator knows about its node and the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
 use shoal_protocol::index::{Index, IndexStage};
 use shoal_protocol::object::DigestKey;
@@ -13,6 +15,8 @@ use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now, WallTime};
 use shoal_storage::rules::Rule;
 
+use super::tally::QuorumVerdict;
+use super::{Scope, Tally};
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
 
@@ -75,11 +79,34 @@ impl ClusterView<'_> {
         })
     }
 
-    /// Returns the replicas that can be read from now.
+    pub(crate) fn is_readable(&self, node: NodeId) -> bool {
+        self.alive.contains(&node) && !self.is_catching_up(node)
+    }
+
+    /// Returns the replicas of this node's own sets that can be read from now.
     pub(crate) fn readable_replicas(&self, partition: Partition) -> Vec<NodeId> {
-        let mut owners = self.rings.owners(partition);
-        owners.retain(|node| self.alive.contains(node) && !self.is_catching_up(*node));
+        let mut owners = Scope::LOCAL.own_owners(*self, partition);
+        owners.retain(|node| self.is_readable(*node));
         owners
+    }
+
+    /// Returns the error for a quorum in which too few replicas satisfy `counts`.
+    pub(crate) fn unavailable(
+        &self,
+        partition: Partition,
+        tally: &Tally,
+        counts: impl Fn(&NodeId) -> bool,
+    ) -> RequestError {
+        // A region that has failed is named before one that had no time to respond.
+        let weakest = if tally.verdict() == QuorumVerdict::Impossible {
+            tally.weakest(&|node: &NodeId| tally.is_possible(*node))
+        } else {
+            tally.weakest(&counts)
+        };
+        let has_several = self.rings.iter().any(|ring| ring.sets(partition).len() > 1);
+        let member = weakest.and_then(|(members, _)| members.first()).filter(|_| has_several);
+        let (replied, needed) = tally.reach(counts);
+        RequestError::Unavailable { replied, needed, region: member.map(|node| self.rings.region_of(*node).to_owned()) }
     }
 
     /// Returns whether a compound index, or one with sums, covers a key.
@@ -89,9 +116,25 @@ impl ClusterView<'_> {
             && !Rule::WritesEndWithRepair.is_broken()
     }
 
-    /// Returns the distance of the farthest node.
-    pub(crate) fn farthest(&self) -> Distance {
-        self.far.values().copied().max().unwrap_or(Distance::NEAR)
+    /// Returns the distance of the farthest node. With regions, only the owners of `partition` count.
+    pub(crate) fn farthest(&self, partition: Partition) -> Distance {
+        let counted =
+            self.far.iter().filter(|(node, _)| self.region.is_empty() || self.rings.is_owner(**node, partition));
+        counted.map(|(_, distance)| *distance).max().unwrap_or(Distance::NEAR)
+    }
+
+    /// Returns the round trip to a node in another region, rounded up; zero within this region.
+    pub(crate) fn crossing(&self, node: NodeId) -> Duration {
+        let distance = self.far.get(&node).filter(|_| self.rings.region_of(node) != self.region);
+        distance.map_or(Duration::ZERO, |distance| distance.round_trip() * 5 / 4)
+    }
+
+    /// Moves the proposers in the area's first region to the front.
+    pub(crate) fn prefer_first_region(&self, partition: Partition, proposers: &mut [NodeId]) {
+        let mut regions = self.rings.target().regions(partition.class);
+        if let (Some(first), Some(_)) = (regions.next(), regions.next()) {
+            proposers.sort_by_key(|node| self.rings.region_of(*node) != first);
+        }
     }
 
     /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are

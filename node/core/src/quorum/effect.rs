@@ -3,7 +3,7 @@
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, Tenant};
-use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::peer::{PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
 
 use crate::admission::Reservation;
@@ -17,6 +17,8 @@ pub enum Effect<T> {
         /// The memory that the response takes of the client's share until the client has read it.
         reservation: Reservation,
     },
+    /// Respond to the `Relay` request that was started with this number.
+    Relayed { number: u64, response: PeerResponse },
     /// Note for handoff that a primary has not acknowledged a write.
     PendingHandoff(PendingHandoff),
     /// Exchange cluster metadata, because views differ.

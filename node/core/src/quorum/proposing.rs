@@ -9,17 +9,18 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, Get, Got};
 use shoal_protocol::conditional::{Proposal, order_proposers, proposer_patience};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::NodeId;
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
-use super::{ClusterView, OpContext, Step, VIEW_RETRY, majorities, validate};
+use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
 
 #[derive(Debug)]
 pub(crate) struct Proposing {
     proposal: Proposal,
+    partition: Partition,
     /// The size of a majority.
     needed: u8,
     /// Replicas that were not asked yet, in the order in which they will be.
@@ -52,17 +53,28 @@ impl Proposing {
         let mut candidates = cluster.rings.owners(partition);
         let newest_count = cluster.rings.target().preference(partition).primaries.len();
         order_proposers(&proposal.place, &mut candidates[..newest_count]);
+        cluster.prefer_first_region(partition, &mut candidates[..newest_count]);
         let has_memory = |node: &NodeId| !cluster.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken();
         candidates.retain(|node| cluster.alive.contains(node) && has_memory(node));
         candidates.sort_by_key(|node| (!proposal.is_failover || *node != cluster.me, cluster.suspects.contains(node)));
 
-        let (replied, needed) = majorities(cluster.rings, partition).reach(|node| candidates.contains(node));
+        let (majorities, _) = Scope::LOCAL.quorum(cluster, partition, None, |numbers| numbers.w)?;
+        let (replied, needed) = majorities.reach(|node| candidates.contains(node));
         if replied < needed {
             return Err(RequestError::Unavailable { replied, needed, region: None });
         }
 
         let waiting = SortedSet::new();
-        Ok(Self { proposal, needed, candidates, waiting, may_be_applied: false, refusal: None, responded: false })
+        Ok(Self {
+            proposal,
+            partition,
+            needed,
+            candidates,
+            waiting,
+            may_be_applied: false,
+            refusal: None,
+            responded: false,
+        })
     }
 
     /// Creates the read for an ordinary `Get`. Its response includes every context that a client can have.
@@ -82,7 +94,7 @@ impl Proposing {
         cx.send_request(node, ReplicaRequest::Propose(self.proposal.clone()));
         // This node's own proposer needs no time limit, because it cannot die alone.
         if node != cx.cluster.me {
-            cx.wake_at(cx.cluster.now.instant + proposer_patience(cx.cluster.farthest()));
+            cx.wake_at(cx.cluster.now.instant + proposer_patience(cx.cluster.farthest(self.partition)));
         }
         Step::Pending
     }

@@ -9,13 +9,14 @@
 
 mod blocking;
 pub(crate) mod hedge;
+mod merged;
 mod partial;
 mod read_repair;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{ClientResponse, Get, Got, Page, Row};
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::{ClientResponse, Get, Got, KeyspaceInfo, Page, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::object::{Conflict, DecodeError, Digest, Footprint, Object};
@@ -23,11 +24,13 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
 use shoal_storage::invariants::{Violation, ensure};
+use shoal_storage::rules::Rule;
 
 use self::blocking::BlockingRepairs;
+use self::merged::Merged;
 use super::flow_control::{MEDIUM_BYTES, SMALL_BYTES, bytes_max_for};
 use super::tally::{QuorumVerdict, Tally};
-use super::{ClusterView, OpContext, Step, VIEW_RETRY, backup, validate};
+use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, backup, validate};
 
 /// One read in flight.
 #[derive(Debug)]
@@ -39,12 +42,13 @@ pub(crate) struct Read {
     min_ctx: Option<EncodedContext>,
     pub(crate) partition: Partition,
     r: Option<u8>,
+    scope: Scope,
     /// Whether the request asks for a smaller quorum than the keyspace promises.
     weak: bool,
     /// Whether the read asks for one replica, or may miss acknowledged writes anyway.
     pub(super) is_relaxed: bool,
     primaries_count: usize,
-    /// Replicas that were not asked yet, in the order in which they will be.
+    /// Replicas that were not asked yet, in the order in which they will be. Those outside of the tally serve only `min_ctx`.
     candidates: Vec<NodeId>,
     /// Replicas that were asked and have not responded, each with the digest that it was sent.
     waiting: SortedMap<NodeId, Option<Digest>>,
@@ -70,47 +74,15 @@ pub(crate) struct Read {
     responded: bool,
 }
 
-/// The objects that replicas have shown, merged.
-#[derive(Debug)]
-enum Merged {
-    /// All replicas have shown the same object: its canonical bytes. They are empty before the first response.
-    Same(Bytes),
-    /// Replicas have shown different objects: the merged object, and each shown one with its digest.
-    Joined(Box<Object>, Vec<(Digest, Object)>),
-}
-
-impl Merged {
-    /// Returns whether the object has the events of `seen`, except those of the actors that have ended by `horizon`.
-    fn covers(&self, seen: &EncodedContext, horizon: Day) -> bool {
-        let covers = |context: &Context| seen.claim().is_ok_and(|seen| context.covers_all_after(&seen, horizon));
-        match self {
-            Self::Same(bytes) => seen.is_of(bytes) || Object::context_in(bytes).is_ok_and(|context| covers(&context)),
-            Self::Joined(object, _) => covers(object.context()),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Same(bytes) => bytes.len(),
-            Self::Joined(object, known) => {
-                object.weight() + known.iter().map(|(_, shown)| shown.weight()).sum::<usize>()
-            }
-        }
-    }
-
-    fn encode(&self) -> Bytes {
-        match self {
-            Self::Same(bytes) => bytes.clone(),
-            Self::Joined(object, _) => object.encode(),
-        }
-    }
-}
-
 impl Read {
     pub(crate) fn new(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         let info = validate::keyspace(cluster, get.place.keyspace)?;
+        Self::within(cluster, info, Scope::of(info, get.level), get)
+    }
+
+    fn within(cluster: ClusterView<'_>, info: &KeyspaceInfo, scope: Scope, get: Get) -> Result<Self, RequestError> {
         let partition = validate::place(info, &get.place)?;
-        let (mut tally, weak) = validate::quorum(cluster.rings, partition, get.r, |numbers| numbers.r)?;
+        let (mut tally, weak) = scope.quorum(cluster, partition, get.r, |numbers| numbers.r)?;
         if let Some(seen) = &get.min_ctx {
             validate::sealed(cluster, &get.place, seen)?;
         }
@@ -119,22 +91,24 @@ impl Read {
 
         let primaries = cluster.rings.owners(partition);
         let is_catching_up = |node: &&NodeId| cluster.is_catching_up(**node);
-        let (replied, needed) = tally.reach(|node| cluster.alive.contains(node) && !is_catching_up(&node));
+        let (replied, needed) = tally.reach(|node| cluster.is_readable(*node));
         if replied < needed {
-            return Err(RequestError::Unavailable { replied, needed, region: None });
+            return Err(cluster.unavailable(partition, &tally, |node| cluster.is_readable(*node)));
         }
         for node in primaries.iter().filter(is_catching_up) {
             tally.lose(*node);
         }
 
+        let has_several = || scope.own_owners(cluster, partition).len() > 1;
         Ok(Self {
             conflict: info.spec.conflict(),
             has_votes: info.spec.kind.has_votes(),
             min_ctx,
             partition,
             r: get.r,
+            scope,
             weak,
-            is_relaxed: weak || get.r == Some(1) || (info.spec.class.w == 1 && needed == 1 && primaries.len() > 1),
+            is_relaxed: weak || get.r == Some(1) || (info.spec.class.w == 1 && needed == 1 && has_several()),
             primaries_count: primaries.len(),
             tally,
             candidates: order(cluster, &get.place, primaries),
@@ -180,7 +154,7 @@ impl Read {
         if self.responded {
             return;
         }
-        if let Ok((tally, _)) = validate::quorum(cx.cluster.rings, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r) {
             self.tally.add_quorums(tally);
         }
         let owners = cx.cluster.rings.owners(self.partition);
@@ -260,8 +234,10 @@ impl Read {
         if self.send_to_next(cx) {
             tracing::debug!(partition = ?self.partition, "a replica is slow; hedging the read");
             cx.noted.hedges += 1;
+        } else if self.tally.verdict() == QuorumVerdict::Reached && !self.covers_min_ctx() {
+            self.send_to_other_regions(cx);
         }
-        if !self.candidates.is_empty() {
+        if self.candidates.iter().any(|node| self.tally.lists(*node)) {
             self.await_hedge(cx);
         }
         Step::Pending
@@ -277,8 +253,7 @@ impl Read {
         if self.tally.verdict() == QuorumVerdict::Reached {
             return self.respond(Err(RequestError::Stale { object: self.merged.encode() }));
         }
-        let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
-        self.respond(Err(RequestError::Unavailable { replied, needed, region: None }))
+        self.fail(cx)
     }
 
     /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
@@ -337,6 +312,9 @@ impl Read {
         if from == cx.cluster.me {
             self.have = Some(digest);
             self.send_to_enough(cx);
+            if self.waiting.keys().any(|node| !cx.cluster.crossing(*node).is_zero()) {
+                self.await_hedge(cx);
+            }
         }
         self.decide(cx)
     }
@@ -345,14 +323,16 @@ impl Read {
         match self.tally.verdict() {
             _ if self.is_blocking() => self.decide_blocking(cx),
             QuorumVerdict::Pending => Step::Pending,
-            QuorumVerdict::Impossible => {
-                let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
-                self.respond(Err(RequestError::Unavailable { replied, needed, region: None }))
-            }
+            QuorumVerdict::Impossible => self.fail(cx),
             QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice() => self.read_whole(cx),
             QuorumVerdict::Reached if !self.covers_min_ctx() => {
                 // Any of the other replicas may have what the client has seen.
                 while self.send_to_next(cx) {}
+                if self.waiting.is_empty() {
+                    self.send_to_other_regions(cx);
+                } else if !self.candidates.is_empty() {
+                    self.await_hedge(cx);
+                }
                 if self.waiting.is_empty() && self.behind.is_empty() {
                     self.repair(cx);
                     let object = self.merged.encode();
@@ -401,6 +381,12 @@ impl Read {
         (self.is_pinned && self.has_votes).then_some(self.place.keyspace)
     }
 
+    /// Ends a read that lacks its quorum.
+    fn fail(&mut self, cx: &OpContext<'_>) -> Step {
+        let error = cx.cluster.unavailable(self.partition, &self.tally, |node| self.replies.contains_key(node));
+        self.respond(Err(error))
+    }
+
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
         // The read may wait for late replicas, and nothing counts the context then.
         (self.responded, self.min_ctx) = (true, None);
@@ -425,10 +411,10 @@ impl Read {
         }
     }
 
-    /// Asks the next replica that can be reached. Returns whether there was one.
+    /// Asks the next replica that counts and can be reached. Returns whether there was one.
     fn send_to_next(&mut self, cx: &mut OpContext<'_>) -> bool {
-        while !self.candidates.is_empty() {
-            let node = self.candidates.remove(0);
+        while let Some(at) = self.candidates.iter().position(|node| self.tally.lists(*node)) {
+            let node = self.candidates.remove(at);
             if self.send_if_alive(cx, node) {
                 return true;
             }
@@ -436,10 +422,20 @@ impl Read {
         false
     }
 
+    /// Asks all remaining replicas, because the client may have seen a write that has not crossed yet.
+    fn send_to_other_regions(&mut self, cx: &mut OpContext<'_>) {
+        if !Rule::ContextsCrossRegions.is_broken() {
+            for node in std::mem::take(&mut self.candidates) {
+                self.send_if_alive(cx, node);
+            }
+        }
+    }
+
     /// Sets the time at which one more replica is asked.
     fn await_hedge(&self, cx: &mut OpContext<'_>) {
         let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
-        cx.wake_at(cx.cluster.now.instant + delay.unwrap_or(cx.hedge.delay()));
+        let crossing = self.waiting.keys().map(|node| cx.cluster.crossing(*node)).max().unwrap_or_default();
+        cx.wake_at(cx.cluster.now.instant + crossing + delay.unwrap_or(cx.hedge.delay()));
     }
 
     fn send_if_alive(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> bool {

@@ -173,7 +173,8 @@ impl ScanPages {
         } else {
             self.selection.scan.r
         };
-        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None, level: None }))
+        let level = Some(self.selection.scope().level());
+        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None, level }))
     }
 
     pub(crate) fn on_read(

@@ -1,7 +1,8 @@
 //! Quorum counting: decides from the responses whether a quorum is reached, still possible, or impossible.
 //!
 //! Shape: each operation has one `Tally`. It lists, for each active layout, the replicas and how many of them
-//! must respond. A response counts once in every layout that lists its sender. Source:
+//! must respond. A response counts once in every layout that lists its sender. Above the level `local`, a layout
+//! also needs the quorums of some or all of its regions. Source:
 //! docs/design/layouts.md#quorum-numbers; etcd raft `quorum` for the three verdicts.
 //! Invariant: a verdict other than `Pending` changes only if a lost node responds after all or gets a fallback, if a
 //! response is revoked, or if a layout is added.
@@ -24,9 +25,34 @@ pub(crate) enum QuorumVerdict {
 /// The responses to one operation: which replicas can respond, which have responded, and which will not.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    layouts: Vec<(Nodes, u8)>,
+    layouts: Vec<Quorum>,
+    choices: Vec<Choice>,
     responded: Nodes,
     lost: Nodes,
+}
+
+/// The replicas of one set, and how many of them must respond.
+pub(super) type Quorum = (Nodes, u8);
+
+/// Quorums of which any `needed` are enough.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Choice {
+    quorums: Vec<Quorum>,
+    needed: usize,
+}
+
+impl Choice {
+    /// Returns the worst of the `needed` quorums in which most replicas satisfy `is_one`.
+    fn deciding(&self, is_one: &impl Fn(&NodeId) -> bool) -> &Quorum {
+        let mut quorums: SmallVec<[&Quorum; 4]> = self.quorums.iter().collect();
+        quorums.sort_by_key(|quorum| -surplus(quorum, is_one));
+        quorums[self.needed - 1]
+    }
+}
+
+/// Returns how many more replicas satisfy `is_one` than the quorum needs.
+fn surplus((members, needed): &Quorum, is_one: &impl Fn(&NodeId) -> bool) -> i16 {
+    i16::from(saturating_u8(members.iter().filter(|node| is_one(node)).count())) - i16::from(*needed)
 }
 
 /// A few different nodes, in any order.
@@ -34,30 +60,78 @@ type Nodes = SmallVec<[NodeId; 4]>;
 
 impl Tally {
     /// Creates a tally from the replicas of each layout and the number of responses that it needs.
-    pub(crate) fn new(layouts: Vec<(Nodes, u8)>) -> Self {
-        Self { layouts, responded: Nodes::new(), lost: Nodes::new() }
+    pub(crate) fn new(layouts: Vec<Quorum>) -> Self {
+        Self { layouts, choices: Vec::new(), responded: Nodes::new(), lost: Nodes::new() }
+    }
+
+    /// Adds a quorum that must be reached.
+    pub(super) fn require(&mut self, quorum: Quorum) {
+        if !self.layouts.contains(&quorum) {
+            self.layouts.push(quorum);
+        }
+    }
+
+    /// Adds quorums of which `needed` must be reached: at least one, and at most all.
+    pub(super) fn require_some(&mut self, needed: usize, quorums: Vec<Quorum>) {
+        let choice = Choice { quorums, needed };
+        if !self.choices.contains(&choice) {
+            self.choices.push(choice);
+        }
     }
 
     /// Adds the quorums of further layouts.
-    pub(crate) fn add_quorums(&mut self, layouts: Tally) {
-        let new = layouts.layouts.into_iter().filter(|layout| !self.layouts.contains(layout));
-        let new: Vec<_> = new.collect();
-        self.layouts.extend(new);
+    pub(crate) fn add_quorums(&mut self, other: Tally) {
+        for quorum in other.layouts {
+            self.require(quorum);
+        }
+        for Choice { quorums, needed } in other.choices {
+            self.require_some(needed, quorums);
+        }
     }
 
-    /// Counts the replicas that satisfy `is_one` in each layout. Returns `(count, needed)` of the layout in which
-    /// `count - needed` is lowest.
+    pub(super) fn is_empty(&self) -> bool {
+        self.layouts.is_empty() && self.choices.is_empty()
+    }
+
+    /// Returns whether a response of `node` counts in any quorum.
+    pub(crate) fn lists(&self, node: NodeId) -> bool {
+        self.quorums().any(|(members, _)| members.contains(&node))
+    }
+
+    fn quorums(&self) -> impl Iterator<Item = &Quorum> {
+        self.layouts.iter().chain(self.choices.iter().flat_map(|choice| &choice.quorums))
+    }
+
+    /// Returns the needed quorum that the replicas which satisfy `is_one` are furthest from.
+    pub(super) fn weakest(&self, is_one: &impl Fn(&NodeId) -> bool) -> Option<&Quorum> {
+        if let ([only], []) = (&self.layouts[..], &self.choices[..]) {
+            return Some(only);
+        }
+        let chosen = self.choices.iter().map(|choice| choice.deciding(is_one));
+        self.layouts.iter().chain(chosen).min_by_key(|quorum| surplus(quorum, is_one))
+    }
+
+    /// Counts the replicas that satisfy `is_one`. Returns `(count, needed)` of the weakest quorum.
     pub(crate) fn reach(&self, is_one: impl Fn(&NodeId) -> bool) -> (u8, u8) {
-        let count = |members: &Nodes| members.iter().filter(|node| is_one(node)).count();
-        let reached = self.layouts.iter().map(|(members, needed)| (saturating_u8(count(members)), *needed));
-        reached.min_by_key(|(found, needed)| i16::from(*found) - i16::from(*needed)).unwrap_or((0, u8::MAX))
+        let Some((members, needed)) = self.weakest(&is_one) else { return (0, u8::MAX) };
+        (saturating_u8(members.iter().filter(|node| is_one(node)).count()), *needed)
     }
 
     /// Returns whether `node` is needed for a quorum, in addition to the nodes that satisfy `is_coming`.
     pub(crate) fn lacks(&self, node: NodeId, is_coming: impl Fn(&NodeId) -> bool) -> bool {
-        self.layouts.iter().any(|(members, needed)| {
-            members.contains(&node) && members.iter().filter(|member| is_coming(member)).count() < usize::from(*needed)
-        })
+        let open = self.choices.iter().filter(|choice| surplus(choice.deciding(&is_coming), &is_coming) < 0);
+        let mut quorums = self.layouts.iter().chain(open.flat_map(|choice| &choice.quorums));
+        quorums.any(|quorum| quorum.0.contains(&node) && surplus(quorum, &is_coming) < 0)
+    }
+
+    /// Returns whether `node` is in a quorum that needs more responses.
+    pub(super) fn awaits(&self, node: NodeId) -> bool {
+        self.lacks(node, |other| self.responded.contains(other))
+    }
+
+    /// Returns whether `node` has responded, or still can.
+    pub(super) fn is_possible(&self, node: NodeId) -> bool {
+        !self.lost.contains(&node)
     }
 
     /// Counts a response of `from`. A second response of the same node changes nothing.
@@ -98,16 +172,14 @@ impl Tally {
     }
 
     pub(crate) fn verdict(&self) -> QuorumVerdict {
-        let mut verdict = QuorumVerdict::Reached;
-        for (members, needed) in &self.layouts {
-            let among = |nodes: &Nodes| nodes.iter().filter(|node| members.contains(node)).count();
-            if members.len() - among(&self.lost) < usize::from(*needed) {
-                return QuorumVerdict::Impossible;
-            } else if among(&self.responded) < usize::from(*needed) {
-                verdict = QuorumVerdict::Pending;
-            }
+        let is_short = |(count, needed): (u8, u8)| count < needed;
+        if !is_short(self.reach(|node| self.responded.contains(node))) {
+            QuorumVerdict::Reached
+        } else if is_short(self.reach(|node| self.is_possible(*node))) {
+            QuorumVerdict::Impossible
+        } else {
+            QuorumVerdict::Pending
         }
-        verdict
     }
 
     /// Returns the nodes whose responses count.
@@ -122,8 +194,8 @@ impl Tally {
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         let are_distinct = |nodes: &[NodeId]| nodes.iter().enumerate().all(|(at, node)| !nodes[..at].contains(node));
-        ensure("a quorum has a layout", !self.layouts.is_empty())?;
-        for (members, needed) in &self.layouts {
+        ensure("a quorum has a layout", !self.is_empty())?;
+        for (members, needed) in self.quorums() {
             ensure("a quorum lists each replica once", are_distinct(members))?;
             ensure("a quorum needs 1 to N replicas", (1..=members.len()).contains(&usize::from(*needed)))?;
         }

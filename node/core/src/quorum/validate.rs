@@ -19,13 +19,23 @@ use shoal_protocol::object::{AuthorError, DecodeError, Object};
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
-use super::ClusterView;
-use super::tally::Tally;
-use crate::cluster::ring::{Numbers, Rings};
+use super::{ClusterView, Scope};
 
-/// Returns the keyspace with this id.
+/// Returns the keyspace with this id, if this node may coordinate requests for its data.
 pub(crate) fn keyspace<'a>(cluster: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
-    cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
+    let info = cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })?;
+    residency(info, cluster.region)?;
+    Ok(info)
+}
+
+/// Checks that the data of a keyspace may enter `region`. The node adds the addresses to the error.
+pub(crate) fn residency(info: &KeyspaceInfo, region: &str) -> Result<(), RequestError> {
+    match &info.area {
+        Some(area) if area.is_confined && !area.lists(region) && !Rule::OutsidersRefuseConfined.is_broken() => {
+            Err(RequestError::WrongRegion { regions: area.regions.clone(), addresses: Vec::new() })
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` a right.
@@ -39,6 +49,10 @@ pub(crate) fn permit(
     let subject = request.subject();
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
+    // The list of hot keys must not get those of a keyspace that is confined to other regions.
+    if !cluster.region.is_empty() {
+        keyspace(cluster, subject.keyspace)?;
+    }
     if *rights == Rights::ALL {
         return Ok(None);
     }
@@ -99,39 +113,7 @@ pub(crate) fn place(info: &KeyspaceInfo, place: &Place) -> Result<Partition, Req
 pub(crate) struct Wanted {
     pub(crate) w: Option<u8>,
     pub(crate) quorum: Option<QuorumMode>,
-}
-
-/// Returns a tally with the quorum of each active layout, and whether the quorum is *weak*: smaller than the
-/// keyspace promises. `requested` is the size that the request names, `standard` returns the promised one.
-pub(crate) fn quorum(
-    rings: &Rings,
-    partition: Partition,
-    requested: Option<u8>,
-    standard: impl Fn(Numbers) -> u8,
-) -> Result<(Tally, bool), RequestError> {
-    let count = if Rule::EveryQuorum.is_broken() { 1 } else { usize::MAX };
-    let mut layouts = Vec::with_capacity(1 + rings.older().len());
-    let mut weak = false;
-    for ring in rings.iter().take(count) {
-        // TODO(gquorum): count in replica sets, by level. An empty set must give `unavailable`.
-        let numbers = ring.numbers(partition.class);
-        let needed = match requested {
-            None => standard(numbers),
-            Some(0) => return Err(RequestError::BadRequest { reason: "r and w must be at least 1".into() }),
-            Some(requested) if requested > numbers.n => {
-                return Err(RequestError::TooFewNodes { requested, nodes: numbers.n });
-            }
-            Some(requested) => requested,
-        };
-        weak |= needed < standard(numbers);
-        layouts.push((ring.preference(partition).primaries.iter().copied().collect(), needed));
-    }
-    Ok((Tally::new(layouts), weak))
-}
-
-/// Returns a tally that needs a majority in each active layout. The partition is of a consistent keyspace.
-pub(crate) fn majorities(rings: &Rings, partition: Partition) -> Tally {
-    quorum(rings, partition, None, |numbers| numbers.w).expect("only a size that was asked for can be wrong").0
+    pub(crate) scope: Scope,
 }
 
 /// Checks that a read of a consistent keyspace does not ask for a number of replies.

@@ -4,6 +4,7 @@
 //! has one. Then all other replicas apply the same bytes. An operation without a session must be bound first; see
 //! `binding`.
 //! A sloppy write asks a fallback to hold it for each primary that is missing for the quorum.
+//! Replicas in other regions get the write through `relays`.
 //! After its response the write waits, without its bytes, until all replicas have responded. A primary that did not
 //! acknowledge the write gets it later from one that did.
 //! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the response is
@@ -13,6 +14,7 @@ pub(crate) mod acks;
 mod binding;
 pub(crate) mod hint_authors;
 pub(crate) mod payload;
+mod relays;
 mod settling;
 pub(crate) mod sloppy_quorum;
 mod validating;
@@ -25,28 +27,32 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, QuorumMode, Written, check_contexts};
-use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{Applied, PeerResponse};
+use shoal_protocol::peer::{Applied, ApplyCause, PeerResponse, RelayedAck};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant};
 use shoal_storage::invariants::{Violation, ensure};
+use shoal_storage::rules::Rule;
 
 use self::acks::WriteAcks;
 use self::hint_authors::HintAuthor;
 use self::payload::{Payload, WriteRole};
+use self::relays::{Relaying, Relays};
 use self::sloppy_quorum::Fallbacks;
 use self::validators::Validators;
 use self::whole_key::WholeKeyCheck;
 use super::tally::{QuorumVerdict, Tally};
-use super::{ClusterView, OpContext, Step, validate};
+use super::{ClusterView, OpContext, Scope, Step, validate};
 
 #[derive(Debug)]
 pub(crate) struct Write {
     place: Place,
     pub(crate) partition: Partition,
     w: Option<u8>,
+    mode: QuorumMode,
+    scope: Scope,
     payload: Payload,
     /// The delta's context and hlc, known once it is bound.
     bound: Option<(Context, Hlc)>,
@@ -57,15 +63,19 @@ pub(crate) struct Write {
     author: Option<Box<HintAuthor>>,
     /// Whether the response contains the delta.
     returns_delta: bool,
-    /// Whether even the first replica applies the delta without a check.
-    is_restore: bool,
+    /// Unless this is `Write`, even the first replica applies the delta without a check.
+    cause: ApplyCause,
     /// Set until the write has shown that it deletes all of its key, if its caller may do nothing else.
     whole_key: Option<Box<WholeKeyCheck>>,
     /// The replicas that can validate the write.
     validators: Validators,
     /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
     binders: SortedSet<NodeId>,
+    /// The owners that this node asks itself.
     primaries: Vec<NodeId>,
+    relays: Relays,
+    /// Set if this node is the relay.
+    relaying: Option<Box<Relaying>>,
     /// Primaries that get the delta once it is validated.
     others: SortedSet<NodeId>,
     fallbacks: Fallbacks,
@@ -85,7 +95,7 @@ pub(crate) struct Write {
     is_unfit: bool,
     stage: WriteStage,
     /// Set with the response, if that must wait for a blocking read repair of this key.
-    pub(crate) read_after: Option<Box<Place>>,
+    pub(crate) read_after: Option<(Box<Place>, Scope)>,
 }
 
 /// How far a write has come. It never goes back.
@@ -108,7 +118,7 @@ impl Write {
         info.spec.check_delta(&delta)?;
         let has_value = delta.has_value();
         validate::time_known(cluster, info, || has_value.then(|| !delta.expiring().is_empty()))?;
-        let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
+        let wanted = validate::Wanted { w: write.w, quorum: write.quorum, scope: Scope::of(info, write.level) };
         let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
         let payload = Payload::Bound {
             delta: write.delta,
@@ -117,7 +127,9 @@ impl Write {
             has_read: write.has_read,
         };
         let mut op = Self::new(cluster, info, write.place, wanted, payload)?;
-        op.is_restore = write.is_restore;
+        if write.is_restore {
+            op.cause = ApplyCause::Restore;
+        }
         op.bound = Some((delta.context().clone(), delta.hlc_max()));
         Ok(op)
     }
@@ -131,35 +143,47 @@ impl Write {
     ) -> Result<Self, RequestError> {
         validate::merges(info)?;
         let partition = validate::place(info, &place)?;
-        let (tally, weak) = validate::quorum(cluster.rings, partition, wanted.w, |numbers| numbers.w)?;
+        let scope = wanted.scope;
+        let (tally, weak) = scope.quorum(cluster, partition, wanted.w, |numbers| numbers.w)?;
 
-        let primaries = cluster.rings.owners(partition);
+        let primaries = scope.own_owners(cluster, partition);
+        let mut relays = Relays::default();
+        if scope != Scope::Relay {
+            relays.add_owners(cluster, partition, |node| primaries.contains(&node));
+        }
         let validators = Validators::of(cluster, &primaries);
         let mode = wanted.quorum.unwrap_or(info.spec.quorum());
-        let fallbacks = Fallbacks::of(cluster, mode, partition, &primaries);
+        let fallbacks = Fallbacks::of(cluster, mode, partition);
 
-        // Refuse at once if the reachable nodes cannot make a quorum.
-        let (replied, needed) = tally.reach(|node| cluster.alive.contains(node));
-        if usize::from(replied) + fallbacks.left() < usize::from(needed) {
-            return Err(RequestError::Unavailable { replied, needed, region: None });
+        // Refuse at once if the reachable nodes cannot make a quorum. A relay has its own fallbacks, and stores what it can.
+        let is_reachable = |node: &NodeId| {
+            cluster.alive.contains(node) || (mode == QuorumMode::Sloppy && relays.reaches(cluster, *node))
+        };
+        let (replied, needed) = tally.reach(is_reachable);
+        if usize::from(replied) + fallbacks.left() < usize::from(needed) && scope != Scope::Relay {
+            return Err(cluster.unavailable(partition, &tally, is_reachable));
         }
 
         Ok(Self {
             tally,
             others: primaries.iter().copied().collect(),
             primaries,
+            relays,
+            relaying: None,
             fallbacks,
             hedge_at: None,
             place,
             partition,
             w: wanted.w,
+            mode,
+            scope,
             payload,
             bound: None,
             weak,
             is_relaxed: weak || mode == QuorumMode::Sloppy || wanted.w.unwrap_or(info.spec.class.w) == 1,
             author: None,
             returns_delta: false,
-            is_restore: false,
+            cause: ApplyCause::Write,
             whole_key: None,
             validators,
             binders: SortedSet::new(),
@@ -180,18 +204,20 @@ impl Write {
             return;
         }
 
-        if let Ok((tally, _)) = validate::quorum(cx.cluster.rings, self.partition, self.w, |numbers| numbers.w) {
+        if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.w, |numbers| numbers.w) {
             self.tally.add_quorums(tally);
         }
 
         let is_validated = self.validators.at().is_none() && self.may_be_stored;
+        let own = self.scope.own_owners(cx.cluster, self.partition);
         for node in cx.cluster.rings.owners(self.partition) {
-            if self.primaries.contains(&node) {
+            // A node has one role in a write, because a response does not say whether it is for a hint.
+            self.fallbacks.exclude(node);
+            let is_direct = own.contains(&node) || self.fallbacks.primary_of(node).is_some();
+            if !is_direct || self.primaries.contains(&node) || self.relays.lists(node) {
                 continue;
             }
             self.primaries.push(node);
-            // A node has one role in a write, because a response does not say whether it is for a hint.
-            self.fallbacks.exclude(node);
             if self.fallbacks.primary_of(node).is_some() {
                 self.tally.lose(node);
             } else if !is_validated {
@@ -202,16 +228,29 @@ impl Write {
                 self.tally.lose(node);
             }
         }
+
+        if self.relaying.is_none() {
+            self.relays.add_owners(cx.cluster, self.partition, |node| self.primaries.contains(&node));
+            self.send_to_relays(cx);
+        }
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.cluster.now.instant);
-        let step = self.send_to_next_validator(cx);
+        let step = if self.relaying.is_some() {
+            self.spread(cx);
+            self.decide(cx)
+        } else {
+            self.send_to_next_validator(cx)
+        };
         self.settle(cx, false);
         step
     }
 
     pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if self.awaits_relay(from) {
+            return self.on_relay_end(cx, from, Some(response));
+        }
         if !matches!(response, PeerResponse::Validated) {
             self.waiting.remove(&from);
         }
@@ -250,6 +289,9 @@ impl Write {
 
     /// Continues without `node`, which will not respond but may have accepted the write.
     pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+        if self.awaits_relay(node) {
+            return self.on_relay_end(cx, node, None);
+        }
         let step = self.gone(cx, node);
         self.settle(cx, false);
         step
@@ -351,6 +393,13 @@ impl Write {
 
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
     fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
+        if let Some(relaying) = &mut self.relaying {
+            relaying.acks.push(RelayedAck {
+                node: from,
+                kept_for: self.fallbacks.primary_of(from),
+                applied: applied.clone(),
+            });
+        }
         self.tally.count_response(self.fallbacks.note_stored(from).unwrap_or(from));
         self.acks.take(from, applied);
         let void: Vec<NodeId> = self.acks.void(cx.cluster.replaced).collect();
@@ -364,6 +413,7 @@ impl Write {
     }
 
     fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.send_to_relays(cx);
         if self.has_responded() || self.validators.at().is_some() {
             return Step::Pending;
         }
@@ -372,14 +422,17 @@ impl Write {
             QuorumVerdict::Pending => Step::Pending,
             // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
             QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
+            // Any ack spares the sender of a relay a handoff.
+            QuorumVerdict::Impossible if self.relaying.is_some() && !self.waiting.is_empty() => Step::Pending,
             QuorumVerdict::Impossible => self.respond(Err(self.outcome_unknown())),
             QuorumVerdict::Reached => {
                 if let Some(author) = self.author.take() {
                     cx.hint_authors.give_back(&self.place, *author);
                 }
                 // Only now is the view final under which replicas have taken the write.
-                if cx.cluster.indexes_merged_values(&self.place) && !self.weak && self.fallbacks_count() == 0 {
-                    self.read_after = Some(Box::new(self.place.clone()));
+                let skips_read = self.weak || (self.relaying.is_some() && Rule::RelaysEndWithRepair.is_broken());
+                if cx.cluster.indexes_merged_values(&self.place) && !skips_read && self.fallbacks_count() == 0 {
+                    self.read_after = Some((Box::new(self.place.clone()), self.scope));
                 }
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
                 let delta = match &self.payload {
@@ -405,49 +458,19 @@ impl Write {
         Step::Respond(result)
     }
 
-    /// Returns the number of acks that came from fallbacks.
-    fn fallbacks_count(&self) -> u8 {
-        let covered = |node: &&NodeId| self.fallbacks.has_hint_for(**node) && !self.acks.has(**node);
-        saturating_u8(self.primaries.iter().filter(covered).count())
-    }
-
-    /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
-    /// Once `hedge_at` has passed, they also stand in for primaries that have not responded yet.
-    fn send_to_fallbacks(&mut self, cx: &mut OpContext<'_>) {
-        if self.fallbacks.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
-            return;
-        }
-
-        let is_before_hedge = self.hedge_at.is_some_and(|until| until > cx.cluster.now.instant);
-        for primary in self.primaries.clone() {
-            let verdict = self.tally.verdict();
-            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
-            let is_slow = !is_before_hedge && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
-            let is_needed = match verdict {
-                QuorumVerdict::Reached => false,
-                QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
-                QuorumVerdict::Pending => is_slow,
-            };
-            if !is_needed || self.acks.has(primary) {
-                continue;
-            }
-
-            let is_available = |node| cx.cluster.alive.contains(&node);
-            if let Some(fallback) = self.fallbacks.choose(primary, is_available) {
-                self.tally.await_again(primary);
-                self.send(cx, fallback);
-            }
-        }
-    }
-
     fn send(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
+        // An object from before the horizon could bring back a value whose removal was purged.
+        let horizon = cx.cluster.calendar.horizon;
+        if self.cause == ApplyCause::Handoff && self.relaying.as_ref().is_some_and(|own| own.horizon != horizon) {
+            return self.lose(node);
+        }
+
         let role = match self.fallbacks.primary_of(node) {
             Some(target) => WriteRole::StoreHint { target },
             // While a slow replica may still bind the operation, a mint here could make it count twice.
             None if self.is_unbound() && (node != cx.cluster.me || self.validators.has_passed()) => WriteRole::Bind,
-            None if self.is_restore => WriteRole::Restore,
-            None if self.validators.at().is_some() => WriteRole::Validate,
-            None => WriteRole::Apply,
+            None if self.validators.at().is_some() && self.cause == ApplyCause::Write => WriteRole::Validate,
+            None => WriteRole::Apply(self.cause),
         };
         if matches!(role, WriteRole::Bind) {
             self.binders.insert(node);

@@ -280,8 +280,7 @@ impl<T: Clone> Replica<T> {
                 Ok(())
             }
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
-            // The node gives these to its proposer, or takes them apart.
-            // TODO(gquorum): the worker gives a relay to its coordinator.
+            // The node gives these to its proposer or its coordinator, or takes them apart.
             ReplicaRequest::Propose(_) | ReplicaRequest::Batch { .. } | ReplicaRequest::Relay { .. } => {
                 Err(Refusal::Malformed.into())
             }

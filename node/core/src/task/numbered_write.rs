@@ -51,7 +51,7 @@ impl NumberedTask {
     pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
         let r = self.read_error.as_ref().map(|_| 1);
         let min_ctx = self.operate.context.clone().filter(|_| r.is_none() || self.is_removal());
-        let get = Get { place: self.operate.place.clone(), r, min_ctx, level: None };
+        let get = Get { place: self.operate.place.clone(), r, min_ctx, level: self.operate.level };
         let request = match self.footprint.clone() {
             Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
             None => DataRequest::Get(get),
@@ -158,7 +158,7 @@ impl NumberedTask {
             is_restore: false,
             must_win: false,
             has_read: matches!(operation, Operation::Patch(_)),
-            level: None,
+            level: self.operate.level,
         }))
     }
 

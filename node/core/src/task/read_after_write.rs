@@ -10,23 +10,24 @@ use shoal_protocol::error::RequestError;
 use super::{RequestResult, TaskContext};
 use crate::quorum::op::Op;
 use crate::quorum::read::Read;
-use crate::quorum::{OP_BYTES, size};
+use crate::quorum::{OP_BYTES, Scope, size};
 
 #[derive(Debug)]
 pub(crate) struct ReadAfterWrite {
     place: Place,
+    scope: Scope,
     written: Written,
     is_relaxed: bool,
     retries_left: u32,
 }
 
 impl ReadAfterWrite {
-    pub(crate) const fn new(place: Place, written: Written, is_relaxed: bool) -> Self {
-        Self { place, written, is_relaxed, retries_left: RETRIES_MAX }
+    pub(crate) const fn new(place: Place, scope: Scope, written: Written, is_relaxed: bool) -> Self {
+        Self { place, scope, written, is_relaxed, retries_left: RETRIES_MAX }
     }
 
     pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
-        let read = Read::blocking(cx.cluster, self.place.clone());
+        let read = Read::blocking(cx.cluster, self.place.clone(), self.scope);
         // The response to a relaxed write must still reach its client if the read times out.
         let deadline = if self.is_relaxed { cx.half_time() } else { cx.client.deadline };
         cx.run(read.map(|read| Op::Read(Box::new(read))), deadline);

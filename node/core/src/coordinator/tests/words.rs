@@ -42,6 +42,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Validated => "validated".into(),
         PeerResponse::Minted { .. } => "minted".into(),
         PeerResponse::Bound { .. } => "bound".into(),
+        PeerResponse::Relayed(acks) => format!("relayed to {}", acks.len()),
         PeerResponse::Same => "same".into(),
         PeerResponse::TooLarge { bytes, .. } => format!("{bytes} bytes"),
         PeerResponse::State { object, .. } if Object::decode(object).unwrap().is_vacant() => "nothing".into(),
@@ -59,7 +60,6 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Entries(_)
         | PeerResponse::Indexes(_)
         | PeerResponse::Usage(_)
-        | PeerResponse::Relayed(_)
         | PeerResponse::Regions(_)
         | PeerResponse::Decided(_)
         | PeerResponse::Processes { .. }

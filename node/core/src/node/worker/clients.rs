@@ -133,7 +133,7 @@ impl WorkerRun<'_> {
 pub(super) struct Accounts(BTreeMap<Tenant, Account>);
 
 impl Accounts {
-    fn of(&mut self, budget: &Budget, tenant: Tenant) -> Account {
+    pub(super) fn of(&mut self, budget: &Budget, tenant: Tenant) -> Account {
         if let Some(account) = self.0.get(&tenant) {
             return account.clone();
         }

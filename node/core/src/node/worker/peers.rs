@@ -61,11 +61,13 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Passes a request to the proposer, or to the cell of its partition. Hints have partitions of their own.
+    /// Passes a request to the proposer, the coordinator, or the cell of its partition. Hints have partitions of their own.
     pub(in crate::node) fn dispatch_request(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
         let IncomingRequest { from, deadline, partition, .. } = incoming;
         if let ReplicaRequest::Propose(proposal) = incoming.request {
             self.run_proposer(cx, self.proposed(from, deadline, partition, proposal));
+        } else if matches!(incoming.request, ReplicaRequest::Relay { .. }) {
+            self.serve_relay(cx, incoming);
         } else if matches!(incoming.request, ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. }) {
             self.send_to_cell(cx, IncomingRequest { partition: hint_partition(partition), ..incoming });
         } else {

@@ -124,8 +124,9 @@ impl WorkerRun<'_> {
             horizon,
             caller,
         } = outgoing;
-        let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
-        if is_read_repair && horizon != self.node.cluster.metadata.calendar().horizon {
+        let is_repair =
+            matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair | ApplyCause::Handoff, .. });
+        if is_repair && horizon != self.node.cluster.metadata.calendar().horizon {
             return;
         }
         if self.node.is_traced {
@@ -157,10 +158,12 @@ impl WorkerRun<'_> {
 
     fn route_coordinator(&mut self, cx: &mut StepContext<'_>, effect: coordinator::Effect<ClientTag>) {
         match effect {
-            coordinator::Effect::Respond { to, result, reservation } => {
+            coordinator::Effect::Respond { to, mut result, reservation } => {
+                self.node.add_addresses(&mut result);
                 let ClientTag { connection, request } = to;
                 cx.out.push(Effect::RespondToClient { connection, request, result, reservation: Some(reservation) });
             }
+            coordinator::Effect::Relayed { number, response } => self.on_relayed(cx, number, response),
             coordinator::Effect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
             coordinator::Effect::ExchangeMetadata { with } => cx.pass_now(PassedWork::Differs(with)),
         }

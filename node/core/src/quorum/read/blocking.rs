@@ -11,7 +11,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 
 use super::Read;
 use crate::quorum::tally::QuorumVerdict;
-use crate::quorum::{ClusterView, OpContext, Step, validate};
+use crate::quorum::{ClusterView, OpContext, Scope, Step};
 
 #[derive(Debug)]
 pub(super) struct BlockingRepairs {
@@ -22,9 +22,10 @@ pub(super) struct BlockingRepairs {
 }
 
 impl Read {
-    pub(crate) fn blocking(cluster: ClusterView<'_>, place: Place) -> Result<Self, RequestError> {
-        let mut read = Self::new(cluster, Get { place, r: None, min_ctx: None, level: None })?;
-        read.tally.add_quorums(validate::quorum(cluster.rings, read.partition, None, |numbers| numbers.w)?.0);
+    pub(crate) fn blocking(cluster: ClusterView<'_>, place: Place, scope: Scope) -> Result<Self, RequestError> {
+        let info = scope.keyspace(cluster, place.keyspace)?;
+        let mut read = Self::within(cluster, info, scope, Get { place, r: None, min_ctx: None, level: None })?;
+        read.tally.add_quorums(scope.quorum(cluster, read.partition, None, |numbers| numbers.w)?.0);
         read.blocking =
             Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
         Ok(read)

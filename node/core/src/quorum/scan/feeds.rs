@@ -20,7 +20,7 @@ use super::plan::QueryPlan;
 use super::ranges::Comparison;
 use super::selection::{Position, Selection};
 use crate::cluster::ring::Numbers;
-use crate::quorum::{ClusterView, Tally, validate};
+use crate::quorum::{ClusterView, Tally};
 
 /// The replicas of one list.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Feeds {
         let r = if breaks(Rule::QuorumNamesKeys) { Some(1) } else { selection.scan.r };
         // A layout that is newer than the request can have fewer replicas than `r`.
         let needed = |numbers: Numbers| r.map_or(numbers.r, |r| r.min(numbers.n));
-        if let Ok((tally, _)) = validate::quorum(cluster.rings, self.list.partition, None, needed) {
+        if let Ok((tally, _)) = selection.scope().quorum(cluster, self.list.partition, None, needed) {
             self.tally.add_quorums(tally);
         }
 

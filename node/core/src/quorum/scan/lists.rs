@@ -18,7 +18,7 @@ use shoal_storage::rules::Rule;
 use super::keys::successor;
 use super::plan::{QueryPlan, is_one_term};
 use super::selection::{Position, Selection};
-use crate::cluster::ring::Rings;
+use crate::quorum::{ClusterView, Scope};
 
 /// A sorted sequence that each replica of some partitions has.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub(super) struct Portion {
 
 impl QueryPlan {
     /// Returns the lists that the walk merges. If it `is_split`, each has one partition.
-    pub(super) fn lists(&self, selection: &Selection, rings: &Rings, is_split: bool) -> Vec<List> {
+    pub(super) fn lists(&self, selection: &Selection, cluster: ClusterView<'_>, is_split: bool) -> Vec<List> {
         let class = selection.info.spec.class;
         let single = |partition, source| List { partition, further: Vec::new(), source };
         if let Some((collection, keys)) = selection.named_keys().filter(|_| !self.has_index()) {
@@ -59,7 +59,8 @@ impl QueryPlan {
         if !self.has_index() {
             return lists.collect();
         }
-        let lists: Vec<List> = if is_split || lists.len() == 1 { lists.collect() } else { by_replicas(rings, lists) };
+        let lists: Vec<List> =
+            if is_split || lists.len() == 1 { lists.collect() } else { by_replicas(cluster, selection.scope(), lists) };
         let sources = (0..self.indexes.len()).filter(|source| !self.indexes[*source].ranges.is_empty());
         sources.flat_map(|source| lists.iter().map(move |list| List { source, ..list.clone() })).collect()
     }
@@ -108,13 +109,17 @@ impl QueryPlan {
 }
 
 /// Joins the lists whose partitions have the same replicas.
-fn by_replicas(rings: &Rings, lists: impl Iterator<Item = List>) -> Vec<List> {
+fn by_replicas(cluster: ClusterView<'_>, scope: Scope, lists: impl Iterator<Item = List>) -> Vec<List> {
     let (mut joined, mut replicas) = (BTreeMap::<Vec<NodeId>, List>::new(), Vec::<NodeId>::new());
     for list in lists {
         replicas.clear();
-        for ring in rings.iter().filter(|_| !Rule::EachPartitionHasQuorum.is_broken()) {
+        for ring in cluster.rings.iter().filter(|_| !Rule::EachPartitionHasQuorum.is_broken()) {
             let earlier_count = replicas.len();
-            replicas.extend(ring.preference(list.partition).primaries.iter().copied());
+            if scope != Scope::LOCAL {
+                replicas.extend_from_slice(&ring.preference(list.partition).primaries);
+            } else if let Some(own) = scope.own_set(cluster, ring, list.partition) {
+                replicas.extend_from_slice(own.primaries);
+            }
             replicas[earlier_count..].sort_unstable();
         }
         if let Some(first) = joined.get_mut(&replicas) {

@@ -17,7 +17,7 @@ use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYT
 use shoal_storage::rules::Rule;
 
 use super::keys::KeyFilter;
-use crate::quorum::{CONFIRMED_ROWS_MAX, ClusterView, Tally, backup, validate};
+use crate::quorum::{CONFIRMED_ROWS_MAX, ClusterView, Scope, Tally, backup, validate};
 
 /// The rows that a client asks for.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Selection {
             ScanScope::Keyspace => (0..PARTITIONS_COUNT, unnamed),
         };
         let first = Partition { class: info.spec.class, index: partitions.start };
-        validate::quorum(cluster.rings, first, scan.r, |numbers| numbers.r)?;
+        Scope::of(&info, scan.level).quorum(cluster, first, scan.r, |numbers| numbers.r)?;
         let pinned = pinned.map(|pinned| backup::all_of(cluster, first, &pinned)).transpose()?;
 
         if collection.is_none() && query.order.as_ref().is_some_and(FieldPath::is_key) {
@@ -112,6 +112,11 @@ impl Selection {
         let mut selection = Self { info, scan, query, keys, is_count, partitions, collection, after: None, pinned };
         selection.after = selection.scan.cursor.clone().map(|cursor| selection.read_cursor(&cursor)).transpose()?;
         Ok(selection)
+    }
+
+    /// Returns the replica sets that are read.
+    pub(super) fn scope(&self) -> Scope {
+        Scope::of(&self.info, self.scan.level)
     }
 
     fn read_cursor(&mut self, cursor: &[u8]) -> Result<Position, RequestError> {

@@ -149,7 +149,7 @@ impl ListWalk {
 
     /// Makes the lists, which are read from the last position on. Responses for earlier ones are ignored.
     fn begin(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
-        let lists = self.plan.lists(selection, cluster.rings, self.progress.is_split).into_iter();
+        let lists = self.plan.lists(selection, cluster, self.progress.is_split).into_iter();
         self.lists = lists.map(|list| Feeds::new(cluster, selection, &self.plan, list)).collect();
         self.agenda = Agenda { changed: (0..self.lists.len()).collect(), ..Agenda::default() };
         self.requests.clear();

@@ -8,9 +8,9 @@ use shoal_protocol::id::{PARTITIONS_COUNT, Partition};
 use shoal_protocol::object::Conflict;
 
 use super::cursor::Marks;
-use crate::cluster::ring::Ring;
+use crate::quorum::scope::local_quorum;
 use crate::quorum::tally::Tally;
-use crate::quorum::{ClusterView, validate};
+use crate::quorum::{ClusterView, Scope, validate};
 
 /// A key, a collection, or a keyspace in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,22 +67,18 @@ impl Watched {
     /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
     /// of these reads must ask one of the replicas that the cursor has a mark for.
     pub(super) fn quorum(&self, cluster: ClusterView<'_>, is_beginning: bool) -> Tally {
-        let layout = |ring: &Ring| {
-            let numbers = ring.numbers(self.partition.class);
+        local_quorum(cluster, self.partition, |numbers| {
             let met_by_reads = if is_beginning { numbers.n - numbers.r + 1 } else { 0 };
-            let primaries = ring.preference(self.partition).primaries.iter().copied().collect();
-            (primaries, saturating_u8(numbers.pulls()).max(met_by_reads))
-        };
-        Tally::new(cluster.rings.iter().map(layout).collect())
+            saturating_u8(numbers.pulls()).max(met_by_reads)
+        })
     }
 
     /// Returns whether, in some layout, enough replicas were followed without a gap to report every
     /// acknowledged write.
     pub(super) fn leads_on(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
-        cluster.rings.iter().any(|ring| {
-            let primaries = &ring.preference(self.partition).primaries;
-            let followed = primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
-            followed.count() >= ring.numbers(self.partition.class).pulls()
+        cluster.rings.iter().filter_map(|ring| Scope::LOCAL.own_set(cluster, ring, self.partition)).any(|set| {
+            let followed = set.primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
+            followed.count() >= set.numbers.pulls()
         })
     }
 }

@@ -21,7 +21,7 @@ use shoal_storage::rules::Rule;
 
 use super::{Write, validate};
 use crate::quorum::write::payload::Payload;
-use crate::quorum::{ClusterView, OpContext, Step};
+use crate::quorum::{ClusterView, OpContext, Scope, Step};
 
 impl Write {
     /// Creates a write from an operation that no session has bound.
@@ -34,7 +34,7 @@ impl Write {
 
     /// Does the same for a client that keeps a copy of the object.
     pub(crate) fn minted_for_copy(cluster: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
-        let OperateOnCopy { place, operation, seen, contexts, offline, .. } = request;
+        let OperateOnCopy { place, operation, seen, contexts, offline, level } = request;
         let info = validate::keyspace(cluster, place.keyspace)?;
         check_contexts(&contexts)?;
         let seen = seen.as_deref().map(decode_seen).transpose()?;
@@ -48,7 +48,7 @@ impl Write {
         // In an expiring keyspace, a row has one value and no removals.
         let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
-        let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
+        let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
         Ok(Self { returns_delta: true, ..Self::unbound(cluster, info, operate, observed, offline)? })
     }
 
@@ -76,7 +76,7 @@ impl Write {
             dated_after: Hlc::default(),
             offline,
         };
-        let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
+        let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum, scope: Scope::of(info, operate.level) };
         Self::new(cluster, info, operate.place, wanted, payload)
     }
 
@@ -94,7 +94,7 @@ impl Write {
             }
             Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
         };
-        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None, level: None })
+        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None, level: Some(self.scope.level()) })
     }
 
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
@@ -143,7 +143,7 @@ impl Write {
     }
 
     fn conflict(&self, cluster: ClusterView<'_>) -> Conflict {
-        validate::keyspace(cluster, self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
+        cluster.keyspaces.get(&self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
     }
 
     /// Returns the date of an older value in a read that would hide this bound write.

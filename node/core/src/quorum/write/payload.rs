@@ -37,9 +37,7 @@ pub(crate) enum WriteRole {
     /// Check the delta against the stored object, then apply it.
     Validate,
     /// Apply the delta without a check.
-    Apply,
-    /// Apply the delta, even to an object that is far beyond its limits.
-    Restore,
+    Apply(ApplyCause),
     /// Keep the delta as a hint for a primary that cannot be reached.
     StoreHint { target: NodeId },
 }
@@ -70,8 +68,7 @@ impl Payload {
                         must_win: *must_win == Some(true),
                         has_read: *has_read,
                     },
-                    WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
-                    WriteRole::Restore => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Restore },
+                    WriteRole::Apply(cause) => ReplicaRequest::Apply { place, delta, cause },
                     WriteRole::StoreHint { target } => ReplicaRequest::StoreHint { target, place, delta },
                 })
             }
@@ -84,7 +81,7 @@ impl Payload {
                     WriteRole::Bind => {
                         ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline }
                     }
-                    WriteRole::Validate | WriteRole::Apply | WriteRole::Restore | WriteRole::StoreHint { .. } => {
+                    WriteRole::Validate | WriteRole::Apply(_) | WriteRole::StoreHint { .. } => {
                         ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
                     }
                 })

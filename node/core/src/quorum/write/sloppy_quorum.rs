@@ -8,10 +8,15 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use shoal_protocol::client::QuorumMode;
+use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
+use shoal_storage::rules::Rule;
 
-use crate::quorum::ClusterView;
+use super::Write;
+use super::payload::Payload;
+use crate::quorum::tally::QuorumVerdict;
+use crate::quorum::{ClusterView, OpContext};
 
 /// The fallbacks of one write.
 #[derive(Debug, Default)]
@@ -33,13 +38,19 @@ impl Fallbacks {
     }
 
     /// Creates the fallbacks of a write to `partition`: none if `mode` is strict.
-    pub(crate) fn of(cluster: ClusterView<'_>, mode: QuorumMode, partition: Partition, primaries: &[NodeId]) -> Self {
+    pub(crate) fn of(cluster: ClusterView<'_>, mode: QuorumMode, partition: Partition) -> Self {
         match mode {
             QuorumMode::Strict => Self::default(),
             QuorumMode::Sloppy => {
-                let is_available = |node: &NodeId| cluster.alive.contains(node) && !primaries.contains(node);
-                let fallbacks = &cluster.rings.target().preference(partition).fallbacks;
-                Self::new(fallbacks.iter().copied().filter(is_available))
+                let is_available =
+                    |node: &NodeId| cluster.alive.contains(node) && !cluster.rings.is_owner(*node, partition);
+                let target = cluster.rings.target();
+                let own = target.own_set(partition, cluster.region);
+                if Rule::FallbacksStayInRegion.is_broken() {
+                    let nodes = target.layout().intent().nodes.iter().filter(|(_, role)| role.region != own.region);
+                    return Self::new(nodes.map(|(node, _)| *node).filter(is_available));
+                }
+                Self::new(own.fallbacks.iter().copied().filter(is_available))
             }
         }
     }
@@ -68,6 +79,12 @@ impl Fallbacks {
             }
         }
         None
+    }
+
+    /// Notes that a relay has chosen `node` for `primary`.
+    pub(super) fn assign(&mut self, node: NodeId, primary: NodeId) {
+        self.exclude(node);
+        self.chosen.insert(node, primary);
     }
 
     /// Returns the primary that `node` was asked to stand in for.
@@ -111,6 +128,46 @@ impl Fallbacks {
     /// Returns whether the hint store of any fallback is full.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
+    }
+}
+
+impl Write {
+    /// Returns the number of acks that came from fallbacks.
+    pub(super) fn fallbacks_count(&self) -> u8 {
+        let covered = |node: &&NodeId| self.fallbacks.has_hint_for(**node) && !self.acks.has(**node);
+        let far = self.relays.owners().filter(|node| self.tally.lists(**node));
+        saturating_u8(self.primaries.iter().chain(far).filter(covered).count())
+    }
+
+    /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
+    /// Once `hedge_at` has passed, they also stand in for primaries that have not responded yet.
+    pub(super) fn send_to_fallbacks(&mut self, cx: &mut OpContext<'_>) {
+        if self.fallbacks.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
+            return;
+        }
+
+        let is_before_hedge = self.hedge_at.is_some_and(|until| until > cx.cluster.now.instant);
+        let region = cx.cluster.rings.target().own_set(self.partition, cx.cluster.region).region;
+        for primary in self.primaries.clone() {
+            let verdict = self.tally.verdict();
+            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
+            let is_slow = !is_before_hedge && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
+            let is_needed = match verdict {
+                QuorumVerdict::Reached => false,
+                QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
+                QuorumVerdict::Pending => is_slow,
+            };
+            // While an area changes, the own sets of two layouts can be in different regions.
+            if !is_needed || self.acks.has(primary) || cx.cluster.rings.region_of(primary) != region {
+                continue;
+            }
+
+            let is_available = |node| cx.cluster.alive.contains(&node);
+            if let Some(fallback) = self.fallbacks.choose(primary, is_available) {
+                self.tally.await_again(primary);
+                self.send(cx, fallback);
+            }
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use shoal_protocol::client::brings_content;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::peer::Refusal;
+use shoal_protocol::peer::{ApplyCause, Refusal};
 
 use super::Write;
 use crate::quorum::tally::QuorumVerdict;
@@ -41,7 +41,7 @@ impl Write {
         }
         if may_hint && let Payload::Bound { delta, .. } = &self.payload {
             let (quotas, now) = (cx.cluster.quotas, cx.cluster.now.instant);
-            if !self.is_restore
+            if self.cause != ApplyCause::Restore
                 && let Err(error) = quotas
                     .admit_unread(now, &self.place, delta.len(), brings_content(delta))
                     .and_then(|()| quotas.throttle_new_row(now, &self.place, delta.len()))
@@ -58,7 +58,7 @@ impl Write {
 
     /// Notes that `node` has validated the delta, and sends it to all others.
     pub(super) fn validated_by(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        self.may_be_stored = true;
+        (self.may_be_stored, self.relays.may_send) = (true, true);
         if !self.validators.open(node) {
             return;
         }
@@ -68,7 +68,7 @@ impl Write {
 
     /// Sends the delta to all primaries that were not asked yet.
     pub(super) fn spread(&mut self, cx: &mut OpContext<'_>) {
-        self.may_be_stored = true;
+        (self.may_be_stored, self.relays.may_send) = (true, true);
         for other in std::mem::take(&mut self.others) {
             if self.waiting.contains(&other) {
                 // This replica was asked to validate or to bind the write, and has not responded.

@@ -49,7 +49,12 @@ impl Write {
     /// Returns the read that `check_whole_key` needs, if any.
     pub(crate) fn read_of_whole_key(&self) -> Option<Get> {
         let check = self.whole_key.as_ref()?;
-        Some(Get { place: self.place.clone(), r: None, min_ctx: Some(check.named.clone()), level: None })
+        Some(Get {
+            place: self.place.clone(),
+            r: None,
+            min_ctx: Some(check.named.clone()),
+            level: Some(self.scope.level()),
+        })
     }
 
     /// Tries the removal on the result of that read. Returns an error if it must not start.

@@ -1,0 +1,214 @@
+//! Relays: a write crosses to each other region once, and a holder there passes it on to its replica set.
+//!
+//! Shape: the first coordinator has a `FarRegion` for each set that is not its own. The relay runs a `Write` without
+//! validation, and responds with the acks that it has collected. While the quorum needs a region, a relay that fails or
+//! is silent is followed by the next holder.
+//! Source: docs/design/regions.md#levels-and-relays.
+//! Invariant: an owner is asked either directly or as a relay, because a refusal does not say which request it is for.
+
+use std::time::Duration;
+
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::peer::{PeerResponse, Refusal, RelayedAck, ReplicaRequest};
+use shoal_protocol::time::{Day, Instant};
+
+use super::Write;
+use super::payload::Payload;
+use crate::quorum::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
+
+/// The regions that get a write through relays.
+#[derive(Debug, Default)]
+pub(super) struct Relays {
+    regions: Vec<FarRegion>,
+    /// Whether the write has passed validation, or a fallback holds it.
+    pub(super) may_send: bool,
+}
+
+#[derive(Debug, Default)]
+struct FarRegion {
+    name: String,
+    owners: Vec<NodeId>,
+    /// The owners that were asked to relay under the present view.
+    asked: Vec<NodeId>,
+    waiting: Vec<NodeId>,
+    /// When the next relay may be asked; `None` before the first one.
+    next_at: Option<Instant>,
+}
+
+/// The state of a write that this node relays.
+#[derive(Debug)]
+pub(super) struct Relaying {
+    pub(super) acks: Vec<RelayedAck>,
+    /// The horizon at which the request was admitted.
+    pub(super) horizon: Day,
+}
+
+impl Relays {
+    /// Adds the owners under the present view, except for those that are asked directly.
+    pub(super) fn add_owners(
+        &mut self,
+        cluster: ClusterView<'_>,
+        partition: Partition,
+        is_direct: impl Fn(NodeId) -> bool,
+    ) {
+        for set in cluster.rings.iter().flat_map(|ring| ring.sets(partition)) {
+            for &node in set.primaries {
+                if is_direct(node) || self.lists(node) {
+                    continue;
+                }
+                match self.regions.iter_mut().find(|region| region.name == set.region) {
+                    Some(region) => region.owners.push(node),
+                    None => self.regions.push(FarRegion {
+                        name: set.region.into(),
+                        owners: vec![node],
+                        ..FarRegion::default()
+                    }),
+                }
+            }
+        }
+        for region in &mut self.regions {
+            region.asked.clone_from(&region.waiting);
+        }
+    }
+
+    pub(super) fn owners(&self) -> impl Iterator<Item = &NodeId> {
+        self.regions.iter().flat_map(|region| &region.owners)
+    }
+
+    pub(super) fn lists(&self, node: NodeId) -> bool {
+        self.regions.iter().any(|region| region.owners.contains(&node))
+    }
+
+    /// Returns whether a relay for the owner `node` can be reached.
+    pub(super) fn reaches(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
+        let region = self.regions.iter().find(|region| region.owners.contains(&node));
+        region.is_some_and(|region| region.owners.iter().any(|owner| cluster.alive.contains(owner)))
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.regions.iter().any(|region| !region.waiting.is_empty())
+    }
+
+    /// Returns one owner of each region in which none `has` the write. In the others, the relay notes the handoffs.
+    pub(super) fn handoff_targets(&self, cluster: ClusterView<'_>, has: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        let missed = self.regions.iter().filter(|region| !region.owners.iter().any(&has));
+        missed
+            .filter_map(|region| region.owners.iter().copied().min_by_key(|node| !cluster.alive.contains(node)))
+            .collect()
+    }
+}
+
+impl FarRegion {
+    /// Returns the owner to ask next. The order differs between partitions, which spreads the load.
+    fn candidate(&self, cluster: ClusterView<'_>) -> Option<NodeId> {
+        let left =
+            self.owners.iter().copied().filter(|node| cluster.alive.contains(node) && !self.asked.contains(node));
+        left.min_by_key(|node| (cluster.suspects.contains(node), cluster.replaced.contains_key(node)))
+    }
+}
+
+impl Write {
+    /// Creates the write that serves a `Relay` request.
+    pub(crate) fn relayed(cluster: ClusterView<'_>, request: ReplicaRequest) -> Result<Self, RequestError> {
+        let ReplicaRequest::Relay { place, delta, cause, w, quorum } = request else {
+            return Err(RequestError::Unsupported);
+        };
+        let info = Scope::Relay.keyspace(cluster, place.keyspace)?;
+        let wanted = validate::Wanted { w, quorum: Some(quorum), scope: Scope::Relay };
+        let payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
+        let relaying = Some(Box::new(Relaying { acks: Vec::new(), horizon: cluster.calendar.horizon }));
+        Ok(Self { cause, relaying, ..Self::new(cluster, info, place, wanted, payload)? })
+    }
+
+    /// Returns the response to the `Relay` request that this write serves.
+    pub(crate) fn relay_response(&mut self) -> PeerResponse {
+        PeerResponse::Relayed(self.relaying.as_mut().map(|own| std::mem::take(&mut own.acks)).unwrap_or_default())
+    }
+
+    /// Returns whether `node` was asked to relay the write, and has not responded.
+    pub(crate) fn awaits_relay(&self, node: NodeId) -> bool {
+        self.relays.regions.iter().any(|region| region.waiting.contains(&node))
+    }
+
+    /// Asks the relays that are due, and stops counting on the regions that have none left.
+    pub(super) fn send_to_relays(&mut self, cx: &mut OpContext<'_>) {
+        let (Payload::Bound { delta, .. }, true) = (&self.payload, self.relays.may_send) else { return };
+        let (now, is_running) = (cx.cluster.now.instant, !self.has_responded());
+        let mut wake: Option<Instant> = None;
+
+        for region in &mut self.relays.regions {
+            let is_needed = is_running && region.owners.iter().any(|node| self.tally.awaits(*node));
+            match region.candidate(cx.cluster) {
+                Some(node) if region.next_at.is_none_or(|at| is_needed && at <= now) => {
+                    region.asked.push(node);
+                    region.waiting.push(node);
+                    region.next_at = Some(now + cx.cluster.crossing(node) + RELAY_TIMEOUT);
+                    for owner in &region.owners {
+                        self.tally.await_again(*owner);
+                    }
+                    let (place, delta) = (self.place.clone(), delta.clone());
+                    cx.send_request(
+                        node,
+                        ReplicaRequest::Relay { place, delta, cause: self.cause, w: self.w, quorum: self.mode },
+                    );
+                }
+                None if region.waiting.is_empty() => {
+                    for owner in &region.owners {
+                        self.tally.lose(*owner);
+                    }
+                }
+                Some(_) | None => {}
+            }
+            wake = wake.into_iter().chain(region.next_at.filter(|at| is_needed && *at > now)).min();
+        }
+
+        // An operation has only one timer.
+        if let Some(at) = wake {
+            let others = [self.hedge_at.filter(|at| *at > now), (!self.behind.is_empty()).then_some(now + VIEW_RETRY)];
+            cx.wake_at(others.into_iter().flatten().fold(at, Ord::min));
+        }
+    }
+
+    /// Takes the response of a relay; `None` if it will not respond.
+    pub(super) fn on_relay_end(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: Option<PeerResponse>,
+    ) -> Step {
+        let now = cx.cluster.now.instant;
+        if let Some(region) = self.relays.regions.iter_mut().find(|region| region.waiting.contains(&from)) {
+            region.waiting.retain(|node| *node != from);
+            if matches!(response, Some(PeerResponse::Refused(Refusal::UnknownView))) {
+                cx.exchange_metadata(from);
+                region.asked.retain(|node| *node != from);
+                region.next_at = Some(now + VIEW_RETRY);
+            } else if region.waiting.is_empty() {
+                region.next_at = Some(now);
+            }
+        }
+
+        if let Some(PeerResponse::Relayed(acks)) = response {
+            for RelayedAck { node, kept_for, applied } in acks {
+                // Two relays can give one node different roles. Its disk must count only once.
+                let is_free = self.fallbacks.primary_of(node).is_none() && !self.primaries.contains(&node);
+                match kept_for {
+                    None if is_free => {}
+                    Some(primary) if is_free && !self.relays.lists(node) && self.relays.lists(primary) => {
+                        self.fallbacks.assign(node, primary);
+                    }
+                    Some(_) | None => continue,
+                }
+                self.acked(cx, node, applied);
+            }
+        }
+
+        let step = self.decide(cx);
+        self.settle(cx, false);
+        step
+    }
+}
+
+/// How long a relay may take beyond the round trip before the next one is asked as well. Guess: as for a validator.
+const RELAY_TIMEOUT: Duration = Duration::from_millis(200);
