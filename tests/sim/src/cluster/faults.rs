@@ -75,6 +75,8 @@ pub enum Talk {
     Repair,
     /// The delivery of hints and pending handoffs.
     Handoff,
+    /// All that copies data between regions in the background: relays, handoffs and walks. Reads still cross.
+    FarCopies,
 }
 
 /// Faults of a disk.

@@ -59,7 +59,7 @@ impl Mutant {
     /// Returns all mutants.
     pub fn all() -> impl Iterator<Item = Self> {
         let rules = Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
-        Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
+        Self::OUTSIDE.into_iter().chain(rules.chain(Rule::REGIONS).map(Self::Breaks))
     }
 
     const OUTSIDE: [Self; 19] = [

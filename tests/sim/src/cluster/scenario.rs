@@ -24,6 +24,8 @@ pub struct Scenario {
     pub nodes: usize,
     /// Number of nodes that join later.
     pub newcomers: usize,
+    /// The region of each node, including those that join later; empty without regions.
+    pub regions: Vec<&'static str>,
     /// Nodes that will leave.
     pub leavers: Vec<usize>,
     /// Stores of each node.
@@ -209,6 +211,7 @@ impl Scenario {
             loser: None,
             duplicates: Vec::new(),
             newcomers: 0,
+            regions: Vec::new(),
             leavers: Vec::new(),
             rots: false,
             scrub_period_s: 3_600,
@@ -224,10 +227,10 @@ impl Scenario {
     }
 
     /// Returns how many of the first machines are seeds for all. If one machine may lose its disk, there is a
-    /// second seed that still knows the cluster.
+    /// second seed that still knows the cluster. With regions, all founders are seeds, because a whole region may lose its disks.
     #[must_use]
     pub fn seeds(&self) -> usize {
-        if self.loser.is_some() { self.nodes.min(2) } else { 1 }
+        if !self.regions.is_empty() { self.nodes } else if self.loser.is_some() { self.nodes.min(2) } else { 1 }
     }
 
     /// Returns the number of machines with a node of their own, including those that join later.
@@ -246,6 +249,25 @@ impl Scenario {
     #[must_use]
     pub fn name_of(&self, host: usize) -> usize {
         host.checked_sub(self.machines()).map_or(host, |duplicate| self.duplicates[duplicate])
+    }
+
+    /// Returns the region of a machine.
+    #[must_use]
+    pub fn region_of(&self, host: usize) -> &'static str {
+        self.regions.get(self.name_of(host)).copied().unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn nodes_in(&self, region: &str) -> Vec<usize> {
+        (0..self.machines()).filter(|node| self.region_of(*node) == region).collect()
+    }
+
+    /// Returns the links in both directions between a region and another one, or all others.
+    #[must_use]
+    pub fn links(&self, region: &str, other: Option<&str>) -> Vec<(usize, usize)> {
+        let (inside, mut outside): (Vec<_>, Vec<_>) = (0..self.hosts()).partition(|host| self.region_of(*host) == region);
+        outside.retain(|host| other.is_none_or(|other| self.region_of(*host) == other));
+        inside.iter().flat_map(|&a| outside.iter().flat_map(move |&b| [(a, b), (b, a)])).collect()
     }
 
     /// Returns the machine that runs this node a second time, if there is one.
@@ -352,6 +374,9 @@ impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, nodes, stores, clients, steps, newcomers, leavers, .. } = self;
         writeln!(f, "seed {seed}: {nodes} nodes of {stores} stores, {clients} clients, {steps} operations")?;
+        if !self.regions.is_empty() {
+            writeln!(f, "  regions {:?}", self.regions)?;
+        }
         if *newcomers > 0 {
             writeln!(f, "  {newcomers} nodes come later, {leavers:?} leave")?;
         }

@@ -2,6 +2,8 @@
 //!
 //! Units: virtual time.
 
+mod regions;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -357,7 +359,11 @@ impl Stage {
 
     /// Waits until all nodes serve, have compared all partitions, and have no pending handoffs.
     pub fn rest(&mut self) {
-        let count = self.0.world.nodes();
+        self.rest_of(self.0.world.nodes());
+    }
+
+    /// Does the same as `rest`, in a cluster that has only the first `count` nodes.
+    pub fn rest_of(&mut self, count: usize) {
         let until = self.0.world.now + Duration::from_secs(120);
         while !(0..count).all(|node| self.0.world.status(node).is_some_and(|said| is_at_rest(&said, count))) {
             assert!(self.0.world.now < until, "the cluster does not come to rest");
@@ -366,7 +372,11 @@ impl Stage {
         assert_eq!(self.0.world.findings, [""; 0]);
     }
 
-    fn response_to(&mut self, node: usize, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+    /// Sends any request to a node, in a new session.
+    ///
+    /// # Errors
+    /// The node's response to the last of several attempts.
+    pub fn response_to(&mut self, node: usize, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         self.0.admin.forget_session();
         self.0.insist(node, request).expect("the node runs")
     }

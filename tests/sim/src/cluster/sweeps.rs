@@ -75,6 +75,6 @@ pub(super) fn place(keyspace: KeyspaceId, key: u32) -> Place {
     Place { keyspace, collection: Bytes::new(), key: format!("key-{key}").into() }
 }
 
-const VALUE: &str = "\"a value that takes space\"";
+pub(super) const VALUE: &str = "\"a value that takes space\"";
 /// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk. After a start of all nodes it doubts the clocks first.
 const SWEPT_WITHIN: Duration = Duration::from_secs(700);

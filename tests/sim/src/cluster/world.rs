@@ -215,7 +215,7 @@ impl World {
             profile: scenario.clone(),
             agenda: Agenda::new(),
             hosts: Vec::new(),
-            network: Network::new(scenario.network),
+            network: Network::new(scenario),
             layout: None,
             probes: BTreeMap::new(),
             probes_count: 0,

@@ -26,6 +26,7 @@ mod queries;
 mod quotas;
 mod ranges;
 mod readiness;
+mod regions;
 mod replay;
 mod scale;
 mod storage;

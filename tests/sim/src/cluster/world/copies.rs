@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_core::cluster::ring::{Ring, Rings};
 use shoal_core::node::Node;
+use shoal_protocol::address::Place;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition};
 use shoal_protocol::layout::Layout;
@@ -226,6 +227,17 @@ impl World {
     /// Returns false if all sources of a pull may have lost the key.
     fn has_source(&self, key: &RowKey, ring: &Ring) -> bool {
         self.copies.stored[key].intersection(&self.copies.lost).count() < ring.numbers(key.partition().class).pulls()
+    }
+
+    /// Returns the owners of a key, in the newest layout of the first running node that knows its keyspace.
+    pub(in crate::cluster) fn owners(&self, place: &Place) -> Vec<usize> {
+        let known_to = |node: usize| {
+            let node = &self.hosts[node].process.as_ref()?.node;
+            let class = node.metadata_state().keyspace_by_id(place.keyspace)?.spec.class;
+            Some(&node.rings()?.target().preference(place.partition(class)).primaries[..])
+        };
+        let ids = (0..self.nodes()).find_map(known_to).unwrap_or_default();
+        ids.iter().filter_map(|id| (0..self.nodes()).find(|node| self.id(*node) == *id)).collect()
     }
 
     fn rings_of(&self, node: usize) -> Option<&Rings> {

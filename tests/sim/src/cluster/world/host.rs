@@ -230,7 +230,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
             },
             ..NodeLimits::default()
         },
-        region: String::new(),
+        region: scenario.region_of(index).to_owned(),
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use shoal_protocol::time::Instant;
 
 use crate::cluster::dice::Dice;
-use crate::cluster::scenario::NetworkProfile;
+use crate::cluster::scenario::{NetworkProfile, Scenario};
 
 /// A directed pair of endpoints.
 pub type Pair = (usize, usize);
@@ -31,6 +31,8 @@ pub(super) struct Connection {
 #[derive(Debug)]
 pub(super) struct Network {
     profile: NetworkProfile,
+    /// The region of each machine. Clients are near to all of them.
+    regions: Vec<&'static str>,
     stopped: BTreeMap<Pair, u32>,
     /// Factor by which the messages of an endpoint are slower than usual.
     slow: BTreeMap<usize, u32>,
@@ -39,8 +41,9 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(profile: NetworkProfile) -> Self {
-        Self { profile, stopped: BTreeMap::new(), slow: BTreeMap::new(), connections: BTreeMap::new(), epochs: 0 }
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        let regions = (0..scenario.hosts()).map(|host| scenario.region_of(host)).collect();
+        Self { profile: scenario.network, regions, stopped: BTreeMap::new(), slow: BTreeMap::new(), connections: BTreeMap::new(), epochs: 0 }
     }
 
     pub(super) fn stop(&mut self, pairs: &[Pair]) {
@@ -87,7 +90,19 @@ impl Network {
         }
         let slow = [pair.0, pair.1].iter().filter_map(|end| self.slow.get(end)).max().copied().unwrap_or(1);
         let slow = if dice.permille(self.profile.straggler_permille) { slow * 30 } else { slow };
-        Some((dice.micros(self.profile.delay_us) * slow).min(DELAY_MAX))
+        Some((dice.micros(self.profile.delay_us) * slow + self.distance(pair)).min(DELAY_MAX))
+    }
+
+    /// Returns half the round trip between the regions of two endpoints.
+    fn distance(&self, pair: Pair) -> Duration {
+        let (Some(&a), Some(&b)) = (self.regions.get(pair.0), self.regions.get(pair.1)) else { return Duration::ZERO };
+        let round_trip_ms = match (a.min(b), a.max(b)) {
+            _ if a == b => 0,
+            ("eu", "us") => 80,
+            ("ap", "eu") => 220,
+            _ => 150,
+        };
+        Duration::from_millis(round_trip_ms / 2)
     }
 
     pub(super) fn duplicates(&self, dice: &mut Dice) -> bool {

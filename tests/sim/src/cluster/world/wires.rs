@@ -158,7 +158,7 @@ impl World {
             PeerRequest::Node(NodeRequest::CompareMetadata { .. } | NodeRequest::JoinMetadata { .. }) => {
                 Some(Talk::Metadata)
             }
-            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }) => Some(Talk::Handoff),
+            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. } | ReplicaRequest::Relay { cause: ApplyCause::Handoff, .. }) => Some(Talk::Handoff),
             _ if is_repair(&call.request) => Some(Talk::Repair),
             _ => None,
         };
@@ -166,7 +166,11 @@ impl World {
             let deadline = self.now + Duration::from_millis(call.deadline_ms.into());
             self.repair_deadline = self.repair_deadline.max(deadline);
         }
-        if talk.is_some() && [from, to].iter().any(|node| self.hosts[*node].hushed == talk) {
+        let is_far_copy = self.profile.region_of(from) != self.profile.region_of(to)
+            && (talk == Some(Talk::Handoff)
+                || matches!(call.request, PeerRequest::Repair(_) | PeerRequest::Replica(ReplicaRequest::Relay { .. })));
+        let mut hushed = [from, to].into_iter().filter_map(|node| self.hosts[node].hushed);
+        if hushed.any(|topic| Some(topic) == talk || (topic == Talk::FarCopies && is_far_copy)) {
             return;
         }
         if self.mutant == Some(Mutant::QuorumOfOne)

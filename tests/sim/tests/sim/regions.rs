@@ -1,0 +1,12 @@
+//! Clusters in several regions: random histories, and a script for each rule.
+
+use shoal_storage::rules::Rule;
+
+/// Checks that a script comes out right with all rules, and wrong without `rule`.
+fn needs(rule: Rule, is_right: impl Fn() -> bool) {
+    assert!(is_right(), "the script fails with all rules");
+    Rule::break_only(Some(rule));
+    let is_unseen = is_right();
+    Rule::break_only(None);
+    assert!(!is_unseen, "the script passes without {rule:?}");
+}
