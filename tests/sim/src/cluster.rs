@@ -31,6 +31,7 @@ mod numbered;
 mod oracle;
 pub mod overload;
 pub mod paper;
+pub mod regions;
 mod rot;
 pub mod scenario;
 pub mod silence;
@@ -80,6 +81,8 @@ pub struct Options {
     pub consistent: bool,
     /// Whether to play a history of documents and queries, which has the faults of `mix`, too.
     pub documents: bool,
+    /// Whether the nodes are in several regions. Their faults replace those of `mix`.
+    pub regions: bool,
     /// A story to play instead of the random events.
     pub story: Option<&'static Story>,
     /// Whether collections and keys are watched.
@@ -149,7 +152,9 @@ impl Sim {
     fn new(seed: u64, options: Options) -> Self {
         let mut dice = Dice::new(seed);
         let mut scenario = Scenario::draw(seed, &mut dice, options.steps);
-        if options.mix || options.days || options.documents {
+        if options.regions {
+ scenario.spread(&mut dice, options);
+ } else if options.mix || options.days || options.documents {
             scenario.mix(&mut dice);
         }
         if options.days {
@@ -206,10 +211,12 @@ impl Sim {
             }
         }
 
+        self.follow_area();
         if self.watches {
             self.begin_watches();
         }
-        if (options.mix || options.days) && !options.documents && !options.consistent && options.story.is_none() {
+        let has_own_clients = options.documents || options.consistent || options.regions || options.story.is_some();
+        if (options.mix || options.days) && !has_own_clients {
             self.begin_browsers(if options.days { Backdrop::Days } else { Backdrop::Mix });
         }
         self.storm();
@@ -222,6 +229,8 @@ impl Sim {
             return self.live_days();
         } else if options.consistent {
             return self.call_conditionally();
+        } else if options.regions {
+            return self.use_levels();
         }
         if options.story.is_none() {
             self.numbered = NumberedClients::new(&mut self.world.dice, &self.history, self.clients.len());

@@ -56,6 +56,9 @@ struct Arguments {
     /// Let a client patch and query documents while indexes come and go. Includes `--mix`.
     #[arg(long, conflicts_with_all = ["consistent", "watches", "story", "steps"])]
     documents: bool,
+    /// Put the nodes into regions that are cut off, added, removed and wiped, and check the levels and residency.
+    #[arg(long, conflicts_with_all = ["mix", "watches", "story", "steps"])]
+    regions: bool,
     /// Let clients watch collections and keys.
     #[arg(long)]
     watches: bool,
@@ -142,13 +145,14 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         days,
         consistent,
         documents,
+        regions,
         watches,
         workers,
         tenants,
         story,
     } = *arguments;
     let seed = seed.unwrap_or_default();
-    let options = Options { steps, trace, mutant, mix, days, consistent, documents, watches, workers, tenants, story };
+    let options = Options { steps, trace, mutant, mix, days, consistent, documents, regions, watches, workers, tenants, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

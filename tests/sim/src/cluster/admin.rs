@@ -62,8 +62,10 @@ impl Sim {
             if self.world.now > until {
                 return false;
             }
-            let (name, spec) = self.scenario.keyspaces[self.history.spaces.len()].clone();
+            let (name, mut spec) = self.scenario.keyspaces[self.history.spaces.len()].clone();
             if let Some(info) = self.make(&name, spec) {
+                // The node completes the class.
+                (spec.class.area, spec.class.is_spread) = (info.spec.class.area, info.spec.class.is_spread);
                 if info.spec != spec {
                     self.world.find("keyspaces", format!("`{name}` was made otherwise than asked"));
                 }
@@ -76,7 +78,8 @@ impl Sim {
     /// Tries once to create a keyspace, or to find that it exists.
     pub(super) fn make(&mut self, name: &KeyspaceName, spec: KeyspaceSpec) -> Option<KeyspaceInfo> {
         let node = self.world.dice.index(self.world.nodes());
-        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None });
+        let area = self.scenario.area.clone();
+        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area });
         match self.request(node, create, Duration::from_secs(3)) {
             Some(Ok(ClientResponse::Keyspace(info))) => {
                 self.use_elsewhere(&info);

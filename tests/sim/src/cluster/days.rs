@@ -17,6 +17,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Limits, Object, Operation};
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::region::Level;
 use shoal_protocol::time::{Day, Now};
 
 use super::Sim;
@@ -75,7 +76,7 @@ impl Sim {
         let mut leavers = self.scenario.leavers.clone();
         while self.world.now < until {
             users.step(self);
-            if self.wrong_clocks.is_none() && self.world.dice.percent(1) {
+            if self.wrong_clocks.is_none() && self.scenario.regions.is_empty() && self.world.dice.percent(1) {
                 self.start_with_wrong_clocks(true, |sim| users.step(sim));
             }
             if !leavers.is_empty() && self.world.dice.percent(2) {
@@ -291,7 +292,9 @@ impl Cluster for Sim {
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if observed.is_some() { (None, None) } else { self.draw_quorum() };
-        let operate = Operate { place: place.clone(), operation, context, w, quorum, level: None };
+        // A region that is cut off takes weak writes, for which the horizon must wait.
+        let level = (w.is_some() && !self.scenario.regions.is_empty()).then_some(Level::Local);
+        let operate = Operate { place: place.clone(), operation, context, w, quorum, level };
         let response = self.send_any(DataRequest::Operate(operate));
         self.outcome(response)
     }

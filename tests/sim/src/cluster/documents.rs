@@ -219,9 +219,10 @@ impl Application<'_> {
         }
     }
 
-    /// A scanned page of a whole keyspace costs as much as a hundred others. So they are rare, and only odd seeds have any.
+    /// A scanned page of a whole keyspace costs as much as a hundred others. So they are rare, and only odd seeds without
+    /// regions have any.
     fn searches_keyspaces(&self) -> bool {
-        self.sim.scenario.seed % 2 == 1
+        self.sim.scenario.seed % 2 == 1 && self.sim.scenario.regions.is_empty()
     }
 
     /// Returns whether such pages must succeed in the end. Each horizon makes a page begin again, so it must fit into a day.

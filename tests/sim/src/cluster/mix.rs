@@ -31,7 +31,8 @@ impl Scenario {
             self.grow(dice);
         }
         if loses {
-            self.lose_disks(dice);
+            let node = dice.index(self.machines());
+            self.lose_disks(dice, node);
         }
         if self.rots {
             self.scrub_period_s = 20;
@@ -74,8 +75,7 @@ impl Scenario {
     }
 
     /// Lets one machine lose its disk, get an older one, or run next to a copy, perhaps several times.
-    fn lose_disks(&mut self, dice: &mut Dice) {
-        let node = dice.index(self.machines());
+    pub(super) fn lose_disks(&mut self, dice: &mut Dice, node: usize) {
         self.loser = Some(node);
         let times = if dice.percent(30) { 1 } else { dice.between(1, 3) };
         for _ in 0..times {
@@ -101,7 +101,7 @@ impl Scenario {
     }
 
     /// Lets some of the wiped machines lose only their WAL, or start from a snapshot as the runbook says.
-    fn vary_wipes(&mut self, dice: &mut Dice) {
+    pub(super) fn vary_wipes(&mut self, dice: &mut Dice) {
         let is_only_loss = self.script.iter().filter(|(_, act)| !matches!(act, Act::Boot(_))).count() == 1;
         let mut before = Vec::new();
         for (at, act) in &mut self.script {

@@ -10,9 +10,11 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Limits};
+use shoal_protocol::region::Area;
 
 use super::dice::Dice;
 use super::faults::Act;
+use super::regions::RegionEvent;
 use super::stage::USUAL;
 
 /// One history's setting.
@@ -26,6 +28,9 @@ pub struct Scenario {
     pub newcomers: usize,
     /// The region of each node, including those that join later; empty without regions.
     pub regions: Vec<&'static str>,
+    /// The area in which keyspaces are created; `None` for the default one.
+    pub area: Option<Area>,
+    pub region_event: Option<RegionEvent>,
     /// Nodes that will leave.
     pub leavers: Vec<usize>,
     /// Stores of each node.
@@ -212,6 +217,8 @@ impl Scenario {
             duplicates: Vec::new(),
             newcomers: 0,
             regions: Vec::new(),
+ area: None,
+ region_event: None,
             leavers: Vec::new(),
             rots: false,
             scrub_period_s: 3_600,
@@ -375,7 +382,7 @@ impl fmt::Display for Scenario {
         let Self { seed, nodes, stores, clients, steps, newcomers, leavers, .. } = self;
         writeln!(f, "seed {seed}: {nodes} nodes of {stores} stores, {clients} clients, {steps} operations")?;
         if !self.regions.is_empty() {
-            writeln!(f, "  regions {:?}", self.regions)?;
+            writeln!(f, "  regions {:?}, {:?}, {:?}", self.regions, self.area, self.region_event)?;
         }
         if *newcomers > 0 {
             writeln!(f, "  {newcomers} nodes come later, {leavers:?} leave")?;

@@ -19,6 +19,7 @@ mod mail;
 mod network;
 mod open_calls;
 mod overheard;
+mod residency;
 mod stale;
 mod storage;
 mod tenants;
@@ -75,6 +76,7 @@ pub struct World {
     /// The messages between nodes, if a test wants to see them.
     pub overheard: Option<Overheard>,
     copies: copies::KeyCopies,
+    residency: Option<residency::Residency>,
     /// The principal of each client that is no operator.
     pub principals: BTreeMap<usize, Arc<Principal>>,
     /// Whether inputs take processor time, and disks and links have a finite bandwidth. Once set, it must stay so.
@@ -208,6 +210,7 @@ impl World {
             mutant: None,
             overheard: None,
             copies: Default::default(),
+            residency: None,
             principals: BTreeMap::new(),
             is_timed: false,
             draws_tenants: false,
@@ -453,6 +456,7 @@ impl World {
     fn store(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
         let text = format!("{} {}", cell.0, storage::describe_effect(&effect));
         self.trace_event(node, "store", text.as_bytes(), || text.clone());
+        self.check_stored_inside(node, &effect);
         self.push_storage(node, cell, effect);
     }
 

@@ -18,6 +18,7 @@ const MIX: Options = Options {
     days: false,
     consistent: false,
     documents: false,
+    regions: false,
     watches: false,
     workers: false,
     tenants: false,
@@ -38,9 +39,9 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
 }
 
 fn flags(options: Options) -> String {
-    let Options { mix, days, consistent, documents, watches, workers, tenants, .. } = options;
-    let names = [" --mix", " --days", " --consistent", " --documents", " --watches", " --workers", " --tenants"];
-    let flags = names.into_iter().zip([mix, days, consistent, documents, watches, workers, tenants]);
+    let Options { mix, days, consistent, documents, regions, watches, workers, tenants, .. } = options;
+    let names = [" --mix", " --days", " --consistent", " --documents", " --regions", " --watches", " --workers", " --tenants"];
+    let flags = names.into_iter().zip([mix, days, consistent, documents, regions, watches, workers, tenants]);
     flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
@@ -85,6 +86,21 @@ fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
     cover(0..20, [1, 1, 4], options, &["indexed pages after a purge", "purged reads equal to the model"]);
+}
+
+#[test]
+fn each_level_keeps_its_promise_while_regions_come_and_go() {
+    cover(0..200, [2, 8, 50], Options { regions: true, ..Options::default() }, REGIONS);
+}
+
+#[test]
+fn conditional_writes_tombstone_gc_and_queries_keep_their_promises_across_regions() {
+    let regions = Options { regions: true, ..Options::default() };
+    cover(0..50, [1, 2, 12], Options { consistent: true, ..regions }, &["area changes asked for"]);
+    tier::coverage(|| {
+        cover(0..20, [1, 1, 2], Options { days: true, ..regions }, &["weak acks", "reads with a floor"]);
+        cover(0..20, [1, 1, 2], Options { documents: true, ..regions }, &["reads judged"]);
+    });
 }
 
 /// All histories of days have browsers, so the lower tiers need no further ones.
@@ -312,3 +328,6 @@ const FAULTS: &[&str] = &[
     "fault disk full",
     "fault clock jump",
 ];
+
+/// Events that histories with regions must have.
+const REGIONS: &[&str] = &["local acks", "global acks", "each acks", "local reads", "global reads", "each reads", "layout changes", "region removals asked for", "regions wiped", "wrong_region", "disks searched"];

@@ -123,8 +123,14 @@ impl Stage {
         self.0.world.overheard.take().unwrap_or_default().requests
     }
 
+    /// Checks from now on that a keyspace stays in an area. The script must write to no other keyspace.
+    pub fn follow_residency(&mut self, keyspace: KeyspaceId, area: Area) {
+        self.0.world.follow_residency(keyspace, area, VALUE);
+    }
+
     /// Returns what the checkers have found so far, and forgets it.
     pub fn take_findings(&mut self) -> Vec<String> {
+        self.0.world.search_disks();
         std::mem::take(&mut self.0.world.findings)
     }
 }

@@ -143,9 +143,10 @@ impl World {
     }
 
     fn check_drop(&mut self, node: usize, partition: Partition) {
+        let region = self.profile.region_of(node);
         let Some(process) = &mut self.hosts[node].process else { return };
         let rings = process.node.rings().into_iter().flat_map(Rings::iter);
-        let needed = rings.map(|ring| usize::from(ring.numbers(partition.class).n)).min().unwrap_or(0);
+        let needed = rings.map(|ring| usize::from(ring.own_set(partition, region).numbers.n)).min().unwrap_or(0);
         let keys: Vec<RowKey> = process.logged.synced.extract_if(.., |key| key.partition() == partition).collect();
         for key in keys {
             let others = self.copies.stored[&key].len() - 1;
@@ -213,7 +214,7 @@ impl World {
             own.is_some_and(|own| own.layout().id() == ring.layout().id())
         };
         // A single source may be the node that has lost the key with its disk.
-        let is_safe = self.profile.loser.is_none() || ring.numbers(key.partition().class).pulls() > 1;
+        let is_safe = self.profile.loser.is_none() || sources_count(ring, key) > 1;
         (is_safe && ring.preference(key.partition()).primaries.iter().all(has_key)).then_some(ring.layout())
     }
 
@@ -226,7 +227,7 @@ impl World {
 
     /// Returns false if all sources of a pull may have lost the key.
     fn has_source(&self, key: &RowKey, ring: &Ring) -> bool {
-        self.copies.stored[key].intersection(&self.copies.lost).count() < ring.numbers(key.partition().class).pulls()
+        self.copies.stored[key].intersection(&self.copies.lost).count() < sources_count(ring, key)
     }
 
     /// Returns the owners of a key, in the newest layout of the first running node that knows its keyspace.
@@ -243,6 +244,11 @@ impl World {
     fn rings_of(&self, node: usize) -> Option<&Rings> {
         self.hosts[node].process.as_ref()?.node.rings()
     }
+}
+
+/// Returns the fewest holders from which a key is pulled in any region.
+fn sources_count(ring: &Ring, key: &RowKey) -> usize {
+    ring.sets(key.partition()).map(|set| set.numbers.pulls()).min().unwrap_or(0)
 }
 
 /// Most followed keys of a keyspace. Each check visits all of them.

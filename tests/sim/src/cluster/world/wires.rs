@@ -245,6 +245,7 @@ impl World {
     }
 
     fn send(&mut self, parcel: Parcel, stream: LinkStream, once: bool) {
+        self.check_sent_inside(&parcel);
         self.work.message(&parcel.bytes);
         let copies = if !once && self.network.duplicates(&mut self.dice) { 2 } else { 1 };
         if self.is_timed { self.transmit(parcel, stream, copies) } else { self.propagate(&parcel, copies) }
