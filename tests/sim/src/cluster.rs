@@ -153,8 +153,8 @@ impl Sim {
         let mut dice = Dice::new(seed);
         let mut scenario = Scenario::draw(seed, &mut dice, options.steps);
         if options.regions {
- scenario.spread(&mut dice, options);
- } else if options.mix || options.days || options.documents {
+            scenario.spread(&mut dice, options);
+        } else if options.mix || options.days || options.documents {
             scenario.mix(&mut dice);
         }
         if options.days {

@@ -217,8 +217,8 @@ impl Scenario {
             duplicates: Vec::new(),
             newcomers: 0,
             regions: Vec::new(),
- area: None,
- region_event: None,
+            area: None,
+            region_event: None,
             leavers: Vec::new(),
             rots: false,
             scrub_period_s: 3_600,
@@ -237,7 +237,13 @@ impl Scenario {
     /// second seed that still knows the cluster. With regions, all founders are seeds, because a whole region may lose its disks.
     #[must_use]
     pub fn seeds(&self) -> usize {
-        if !self.regions.is_empty() { self.nodes } else if self.loser.is_some() { self.nodes.min(2) } else { 1 }
+        if !self.regions.is_empty() {
+            self.nodes
+        } else if self.loser.is_some() {
+            self.nodes.min(2)
+        } else {
+            1
+        }
     }
 
     /// Returns the number of machines with a node of their own, including those that join later.
@@ -272,7 +278,8 @@ impl Scenario {
     /// Returns the links in both directions between a region and another one, or all others.
     #[must_use]
     pub fn links(&self, region: &str, other: Option<&str>) -> Vec<(usize, usize)> {
-        let (inside, mut outside): (Vec<_>, Vec<_>) = (0..self.hosts()).partition(|host| self.region_of(*host) == region);
+        let (inside, mut outside): (Vec<_>, Vec<_>) =
+            (0..self.hosts()).partition(|host| self.region_of(*host) == region);
         outside.retain(|host| other.is_none_or(|other| self.region_of(*host) == other));
         inside.iter().flat_map(|&a| outside.iter().flat_map(move |&b| [(a, b), (b, a)])).collect()
     }

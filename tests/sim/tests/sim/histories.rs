@@ -40,7 +40,8 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
 
 fn flags(options: Options) -> String {
     let Options { mix, days, consistent, documents, regions, watches, workers, tenants, .. } = options;
-    let names = [" --mix", " --days", " --consistent", " --documents", " --regions", " --watches", " --workers", " --tenants"];
+    let names =
+        [" --mix", " --days", " --consistent", " --documents", " --regions", " --watches", " --workers", " --tenants"];
     let flags = names.into_iter().zip([mix, days, consistent, documents, regions, watches, workers, tenants]);
     flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
@@ -330,4 +331,16 @@ const FAULTS: &[&str] = &[
 ];
 
 /// Events that histories with regions must have.
-const REGIONS: &[&str] = &["local acks", "global acks", "each acks", "local reads", "global reads", "each reads", "layout changes", "region removals asked for", "regions wiped", "wrong_region", "disks searched"];
+const REGIONS: &[&str] = &[
+    "local acks",
+    "global acks",
+    "each acks",
+    "local reads",
+    "global reads",
+    "each reads",
+    "layout changes",
+    "region removals asked for",
+    "regions wiped",
+    "wrong_region",
+    "disks searched",
+];

@@ -1,4 +1,6 @@
-//! Clusters in several regions: random histories, and a script for each rule.
+//! Clusters in several regions: a script for each rule. The random histories are in `histories`.
+
+mod promises;
 
 use shoal_storage::rules::Rule;
 

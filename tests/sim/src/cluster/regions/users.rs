@@ -10,7 +10,7 @@ use bytes::Bytes;
 use shoal_client::session::{Intent, Observed, Session};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Operate, Scan, ScanScope, SessionGrant, Write,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Operate, Scan, ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Object, Operation, View};
@@ -133,9 +133,9 @@ impl Users<'_> {
             _ => {
                 let Operate { place, operation, .. } = &operate;
                 let (spec, observed) = (&self.sim.history.spaces[0].spec, &Observed::default());
-                let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
+                let intent = Intent { place, spec, operation, observed, w: None, quorum: None, level };
                 let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent);
-                DataRequest::Write(Write { level, ..bound.expect("the operation is valid").request() })
+                DataRequest::Write(bound.expect("the operation is valid").request())
             }
         }
     }

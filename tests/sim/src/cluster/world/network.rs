@@ -43,7 +43,14 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(scenario: &Scenario) -> Self {
         let regions = (0..scenario.hosts()).map(|host| scenario.region_of(host)).collect();
-        Self { profile: scenario.network, regions, stopped: BTreeMap::new(), slow: BTreeMap::new(), connections: BTreeMap::new(), epochs: 0 }
+        Self {
+            profile: scenario.network,
+            regions,
+            stopped: BTreeMap::new(),
+            slow: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            epochs: 0,
+        }
     }
 
     pub(super) fn stop(&mut self, pairs: &[Pair]) {

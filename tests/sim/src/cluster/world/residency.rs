@@ -41,7 +41,9 @@ impl World {
         let Some(&Residency { keyspace, .. }) = self.barred_from(node) else { return };
         let is_stored = match effect {
             StoreEffect::Wal(WalEffect::Append(record)) => record.key.keyspace() == keyspace,
-            StoreEffect::Rows(RowsEffect::Ingest(ingest)) => ingest.rows.iter().any(|row| row.key.keyspace() == keyspace),
+            StoreEffect::Rows(RowsEffect::Ingest(ingest)) => {
+                ingest.rows.iter().any(|row| row.key.keyspace() == keyspace)
+            }
             _ => false,
         };
         if is_stored {
