@@ -236,7 +236,7 @@ pub enum ReplicaRequest {
         /// Each is served or refused by itself.
         lists: Vec<ListRequest>,
     },
-    /// Write a delta or a whole object to the receiver's replica set, without validation. The receiver notes the
+    /// Write a delta to the receiver's replica set, without validation. The receiver notes the
     /// pending handoffs of its region. Response: `Relayed`, once the set has its quorum or cannot reach it.
     #[serde(rename = "L")]
     Relay {

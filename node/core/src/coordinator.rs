@@ -233,7 +233,10 @@ impl<T: Copy> Coordinator<T> {
         let Some(sent) = sent else { return self.abandoned.on_response(request_id) };
         let took = cluster.now.instant.since(sent.at);
         self.metrics.on_response(sent.to, &response, took);
-        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && sent.to != cluster.me && cluster.crossing(sent.to).is_zero() {
+        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same)
+            && sent.to != cluster.me
+            && cluster.crossing(sent.to).is_zero()
+        {
             self.hedge.record(sent.to, took);
         }
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
@@ -451,7 +454,7 @@ impl<T: Copy> Coordinator<T> {
         if reads_rows {
             self.read_rows(cluster, id, out);
         }
-self.shed_relay(cluster, id, out);
+        self.shed_relay(cluster, id, out);
     }
 
     /// Drops an operation that has responded and waits for no more replicas.

@@ -158,7 +158,7 @@ impl Scene {
                 Effect::PendingHandoff(PendingHandoff { target, by, lsn: None, .. }) => {
                     format!("{} runs anti-entropy with {}\n", by.0, target.0)
                 }
-Effect::Relayed { response, .. } => format!("response {}\n", said(&response)),
+                Effect::Relayed { response, .. } => format!("response {}\n", said(&response)),
                 Effect::ExchangeMetadata { with } => format!("exchange metadata with {}\n", with.0),
             });
         }

@@ -151,7 +151,7 @@ impl Node {
         }
         let moves_rows = matches!(
             call.request,
-            PeerRequest::Replica(ReplicaRequest::Apply { .. } | ReplicaRequest::Relay { .. })
+            PeerRequest::Replica(ReplicaRequest::Apply { .. })
                 | PeerRequest::Repair(RepairRequest::Roots { .. } | RepairRequest::Page(_))
         );
         let is_late = moves_rows && gc::is_closed_to(&self.cluster.metadata, self.config.node, from);

@@ -39,7 +39,7 @@ use shoal_storage::rules::Rule;
 use self::acks::WriteAcks;
 use self::hint_authors::HintAuthor;
 use self::payload::{Payload, WriteRole};
-use self::relays::{Relaying, Relays};
+use self::relays::Relays;
 use self::sloppy_quorum::Fallbacks;
 use self::validators::Validators;
 use self::whole_key::WholeKeyCheck;
@@ -74,8 +74,8 @@ pub(crate) struct Write {
     /// The owners that this node asks itself.
     primaries: Vec<NodeId>,
     relays: Relays,
-    /// Set if this node is the relay.
-    relaying: Option<Box<Relaying>>,
+    /// The acks to pass on, if this node is the relay.
+    relayed_acks: Vec<RelayedAck>,
     /// Primaries that get the delta once it is validated.
     others: SortedSet<NodeId>,
     fallbacks: Fallbacks,
@@ -169,7 +169,7 @@ impl Write {
             others: primaries.iter().copied().collect(),
             primaries,
             relays,
-            relaying: None,
+            relayed_acks: Vec::new(),
             fallbacks,
             hedge_at: None,
             place,
@@ -229,7 +229,7 @@ impl Write {
             }
         }
 
-        if self.relaying.is_none() {
+        if self.scope != Scope::Relay {
             self.relays.add_owners(cx.cluster, self.partition, |node| self.primaries.contains(&node));
             self.send_to_relays(cx);
         }
@@ -237,7 +237,7 @@ impl Write {
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.cluster.now.instant);
-        let step = if self.relaying.is_some() {
+        let step = if self.scope == Scope::Relay {
             self.spread(cx);
             self.decide(cx)
         } else {
@@ -393,8 +393,8 @@ impl Write {
 
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
     fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
-        if let Some(relaying) = &mut self.relaying {
-            relaying.acks.push(RelayedAck {
+        if self.scope == Scope::Relay {
+            self.relayed_acks.push(RelayedAck {
                 node: from,
                 kept_for: self.fallbacks.primary_of(from),
                 applied: applied.clone(),
@@ -423,14 +423,14 @@ impl Write {
             // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
             QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
             // Any ack spares the sender of a relay a handoff.
-            QuorumVerdict::Impossible if self.relaying.is_some() && !self.waiting.is_empty() => Step::Pending,
+            QuorumVerdict::Impossible if self.scope == Scope::Relay && !self.waiting.is_empty() => Step::Pending,
             QuorumVerdict::Impossible => self.respond(Err(self.outcome_unknown())),
             QuorumVerdict::Reached => {
                 if let Some(author) = self.author.take() {
                     cx.hint_authors.give_back(&self.place, *author);
                 }
                 // Only now is the view final under which replicas have taken the write.
-                let skips_read = self.weak || (self.relaying.is_some() && Rule::RelaysEndWithRepair.is_broken());
+                let skips_read = self.weak || (self.scope == Scope::Relay && Rule::RelaysEndWithRepair.is_broken());
                 if cx.cluster.indexes_merged_values(&self.place) && !skips_read && self.fallbacks_count() == 0 {
                     self.read_after = Some((Box::new(self.place.clone()), self.scope));
                 }
@@ -459,12 +459,6 @@ impl Write {
     }
 
     fn send(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        // An object from before the horizon could bring back a value whose removal was purged.
-        let horizon = cx.cluster.calendar.horizon;
-        if self.cause == ApplyCause::Handoff && self.relaying.as_ref().is_some_and(|own| own.horizon != horizon) {
-            return self.lose(node);
-        }
-
         let role = match self.fallbacks.primary_of(node) {
             Some(target) => WriteRole::StoreHint { target },
             // While a slow replica may still bind the operation, a mint here could make it count twice.

@@ -1,6 +1,6 @@
 //! Explains a key: collects every holder's object, and the hints that are kept for a holder.
 //!
-//! Shape: the holders are asked as for a read. All nodes are asked for hints, once for each holder. Source:
+//! Shape: the holders are asked as for a read. All nodes of the area are asked for hints, once for each holder. Source:
 //! docs/cli.md#repair.
 //! Invariant: a holder that does not respond, or refuses to show its object, is listed with the reason.
 
@@ -25,7 +25,10 @@ impl OperatorView<'_> {
             let others = holders.iter().copied().filter(move |target| *target != node);
             others.map(move |target| Respondent { node, kept_for: Some(target) })
         };
-        holders.iter().copied().map(Respondent::of).chain(self.known_nodes().into_keys().flat_map(kept)).collect()
+        // The request names the key, which must not leave a confined area.
+        let regions: Vec<_> = rings.iter().flat_map(|ring| ring.regions(partition.class)).collect();
+        let inside = self.known_nodes().into_keys().filter(|node| regions.contains(&rings.region_of(*node)));
+        holders.iter().copied().map(Respondent::of).chain(inside.flat_map(kept)).collect()
     }
 
     /// Combines the responses.

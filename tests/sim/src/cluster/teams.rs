@@ -52,6 +52,12 @@ impl Teams {
         Self::new(quiet_with(3, 0, |_| ()), None)
     }
 
+    /// Does the same with each node in a region of its own.
+    #[must_use]
+    pub fn in_three_regions() -> Self {
+        Self::new(quiet_with(3, 0, |scenario| scenario.regions = vec!["eu", "us", "ap"]), None)
+    }
+
     fn new(mut sim: Sim, revoke_within: Option<Duration>) -> Self {
         assert!(sim.wait_until_serving());
         let collections = |spec| KeyspaceSpec { layout: KeyspaceLayout::Collection, ..spec };

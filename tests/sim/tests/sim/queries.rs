@@ -49,7 +49,10 @@ impl Replicas {
     }
 
     fn indexed(paths: &[&str]) -> Self {
-        let mut stage = Stage::new(3);
+        Self::on(Stage::new(3), paths)
+    }
+
+    fn on(mut stage: Stage, paths: &[&str]) -> Self {
         let spec =
             KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
         let keyspace = stage.create_as("app", spec);
@@ -185,6 +188,25 @@ fn a_combination_of_two_writes_is_found() -> bool {
     replicas.find(r#"{"where": {"b": 1}, "order": "a"}"#) == "x"
 }
 
+/// The same, but the second write comes from another region.
+fn a_combination_with_a_relayed_write_is_found() -> bool {
+    let mut replicas = Replicas::on(Stage::in_regions(&[("eu", 3), ("us", 1)]), &["b", "a"]);
+    replicas.put(WITHOUT_0, "x.b", "1").stage.act(Act::Crash(1));
+    replicas.stage.pause(30);
+    let put = Operation::Put { value: Value::json(r#""text""#.to_owned()) };
+    let operation = Operation::MapUpdate { field: "a".into(), operation: Box::new(put) };
+    let place = Place { keyspace: replicas.keyspace, collection: "room".into(), key: "x".into() };
+    let operate = Operate { place, operation, context: None, w: None, quorum: None, level: None };
+    replicas.stage.send(3, DataRequest::Operate(operate)).unwrap();
+    replicas.stage.pause(1);
+
+    for act in [Act::Hush(1, Talk::Handoff), Act::Hush(3, Talk::FarCopies), Act::Crash(2), Act::Boot(1)] {
+        replicas.stage.act(act);
+    }
+    replicas.stage.pause(30);
+    replicas.find(r#"{"where": {"b": 1}, "order": "a"}"#) == "x"
+}
+
 /// The index has the entries 3 and 4, and anti-entropy cannot run.
 fn a_sum_from_before_the_repair_is_found() -> bool {
     let mut replicas = Replicas::new();
@@ -222,6 +244,7 @@ scripts! {
     a_filter_counts_only_where_digests_are_equal: a_filter_sees_what_its_replica_has_missed needs RangesAreCompared;
     each_partition_of_a_lookup_has_its_quorum: an_index_of_a_keyspace_names_the_rows_of_all_nodes needs EachPartitionHasQuorum;
     a_write_ends_with_a_blocking_read_repair: a_combination_of_two_writes_is_found needs WritesEndWithRepair;
+    a_relay_repairs_its_region: a_combination_with_a_relayed_write_is_found needs RelaysEndWithRepair;
     sums_are_wild_until_earlier_writes_are_repaired: a_sum_from_before_the_repair_is_found needs EarlierWritesAreRepaired;
     a_quorum_of_replicas_names_the_keys: a_missed_write_is_found needs QuorumNamesKeys;
     a_replica_that_catches_up_names_no_keys: a_write_is_found_beside_a_wiped_replica needs CaughtUpNamesKeys;

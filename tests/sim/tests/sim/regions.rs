@@ -1,5 +1,6 @@
 //! Clusters in several regions: a script for each rule. The random histories are in `histories`.
 
+mod levels;
 mod promises;
 
 use shoal_storage::rules::Rule;

@@ -124,9 +124,8 @@ impl WorkerRun<'_> {
             horizon,
             caller,
         } = outgoing;
-        let is_repair =
-            matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair | ApplyCause::Handoff, .. });
-        if is_repair && horizon != self.node.cluster.metadata.calendar().horizon {
+        let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
+        if is_read_repair && horizon != self.node.cluster.metadata.calendar().horizon {
             return;
         }
         if self.node.is_traced {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal, RelayedAck, ReplicaRequest};
-use shoal_protocol::time::{Day, Instant};
+use shoal_protocol::time::Instant;
 
 use super::Write;
 use super::payload::Payload;
@@ -34,14 +34,6 @@ struct FarRegion {
     waiting: Vec<NodeId>,
     /// When the next relay may be asked; `None` before the first one.
     next_at: Option<Instant>,
-}
-
-/// The state of a write that this node relays.
-#[derive(Debug)]
-pub(super) struct Relaying {
-    pub(super) acks: Vec<RelayedAck>,
-    /// The horizon at which the request was admitted.
-    pub(super) horizon: Day,
 }
 
 impl Relays {
@@ -117,13 +109,12 @@ impl Write {
         let info = Scope::Relay.keyspace(cluster, place.keyspace)?;
         let wanted = validate::Wanted { w, quorum: Some(quorum), scope: Scope::Relay };
         let payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
-        let relaying = Some(Box::new(Relaying { acks: Vec::new(), horizon: cluster.calendar.horizon }));
-        Ok(Self { cause, relaying, ..Self::new(cluster, info, place, wanted, payload)? })
+        Ok(Self { cause, ..Self::new(cluster, info, place, wanted, payload)? })
     }
 
     /// Returns the response to the `Relay` request that this write serves.
     pub(crate) fn relay_response(&mut self) -> PeerResponse {
-        PeerResponse::Relayed(self.relaying.as_mut().map(|own| std::mem::take(&mut own.acks)).unwrap_or_default())
+        PeerResponse::Relayed(std::mem::take(&mut self.relayed_acks))
     }
 
     /// Returns whether `node` was asked to relay the write, and has not responded.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::NodeId;
 
-use super::super::{OpContext, PendingHandoff};
+use super::super::{OpContext, PendingHandoff, Scope};
 use super::payload::Payload;
 use super::{Write, WriteStage};
 
@@ -51,7 +51,7 @@ impl Write {
     /// of them may have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
     fn request_anti_entropy(&self, cx: &mut OpContext<'_>, far: &[NodeId]) {
         // The sender of a relay hands the write off.
-        if !self.may_apply() || self.relaying.is_some() {
+        if !self.may_apply() || self.scope == Scope::Relay {
             return;
         }
         for (index, by) in self.primaries.iter().enumerate() {

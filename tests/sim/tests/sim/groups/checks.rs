@@ -221,3 +221,14 @@ fn requests_share_a_read_and_a_group_in_use_is_renewed_at_half_of_its_lifetime()
         Ok(())
     });
 }
+
+#[test]
+fn a_region_that_is_cut_off_serves_a_group_until_a_removal_could_be_due() {
+    let teams = &mut Teams::in_three_regions();
+    let (group, _) = cached_project(teams);
+    let request = write(teams.place(group, "k"));
+    cut_off_node_0(teams);
+    expect(teams, BOB, request.clone(), "ok").unwrap();
+    teams.pause_ms(10_000);
+    assert!(teams.call(BOB, 0, request).unwrap_err().is_retryable());
+}
