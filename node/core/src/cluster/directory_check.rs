@@ -3,7 +3,7 @@
 //! Such a copy lacks writes and votes that its stores have acknowledged. So a process sends a *claim* to its stores to the other
 //! nodes. Each of these *witnesses* notes the process durably, and responds with its note. The directory is *confirmed*
 //! when a majority of the layout's members, this node included, has noted the process, and when all other nodes have
-//! responded or have taken too long.
+//! responded or have taken too long. With regions, it is a majority of those in this node's region.
 //!
 //! An outdated copy is detected if a reachable witness
 //!

@@ -2,6 +2,7 @@
 //!
 //! Shape: a node that has stored the new stage is *fenced*. It is *repaired* when it has run anti-entropy on each of its partitions
 //! with P fenced holders, itself included. When S holders of each partition are repaired, any node ends the repair.
+//! P and S are counted in each replica set.
 //! Source: docs/design/queries.md#compound-indexes-and-sums.
 //! Invariant: only exchanges count that began after the fence of their peer, under a single layout.
 
@@ -66,9 +67,8 @@ impl IndexExchanges {
                 continue;
             }
             let is_repaired = |node: &NodeId| evidence.contains(&IndexEvidence::Repaired(layout, *node));
-            let needed = view.rings.target().numbers(class).syncs();
-            if partitions(class).all(|partition| view.rings.each_owner(partition).filter(is_repaired).count() >= needed)
-            {
+            let mut sets = partitions(class).flat_map(|partition| view.rings.target().sets(partition));
+            if sets.all(|set| set.primaries.iter().copied().filter(is_repaired).count() >= set.numbers.syncs()) {
                 out.push(IndexRepairEffect::Attest(id, IndexEvidence::Merged));
             } else if view.is_complete && !is_repaired(&view.me) {
                 let fenced = evidence.iter().copied().filter(|one| matches!(one, IndexEvidence::Fenced(_)));
@@ -114,12 +114,12 @@ impl IndexExchanges {
             *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(&IndexEvidence::Fenced(*node)))
         };
         for index in view.pending.iter().filter(|index| self.basis.contains_key(&index.id)) {
-            let needed = view.rings.target().numbers(index.class).pulls().saturating_sub(1);
-            if needed == 0 || Rule::EarlierWritesAreRepaired.is_broken() {
-                continue;
-            }
-            for partition in partitions(index.class).filter(|partition| view.rings.is_owner(view.me, *partition)) {
-                self.left.insert(partition, (needed, view.rings.each_owner(partition).filter(is_source).collect()));
+            for partition in partitions(index.class) {
+                let Some(set) = view.rings.target().set_of(partition, view.me) else { continue };
+                let needed = set.numbers.pulls().saturating_sub(1);
+                if needed > 0 && !Rule::EarlierWritesAreRepaired.is_broken() {
+                    self.left.insert(partition, (needed, set.primaries.iter().copied().filter(is_source).collect()));
+                }
             }
         }
     }

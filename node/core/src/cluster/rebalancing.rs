@@ -16,6 +16,9 @@
 //! the cluster metadata. Two stores have *met* when they have exchanged that state durably
 //! (`ClusterMetadata::has_met`).
 //!
+//! Holders are counted in this node's replica set. If that is short of complete ones, it is *refilled*: both kinds of pull
+//! then also need P holders of every other set.
+//!
 //! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
 //! `lost_votes` holds the steps back that would let a store vote after most holders have lost their data.
 //! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.

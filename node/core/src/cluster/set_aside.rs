@@ -80,15 +80,19 @@ impl SetAside {
                     })
             };
             for partition in view.metadata.state().classes().into_iter().flat_map(partitions) {
+                let Some(own) = ring.set_of(partition, view.me) else { continue };
                 let holders = &ring.preference(partition).primaries;
-                if !holders.contains(&view.me) {
-                    continue;
-                }
                 if holders.len() == 1 {
                     return only_copy();
                 }
-                let needed = if needs_all { ring.numbers(partition.class).pulls_of_others() } else { 1 };
-                is_covered &= holders.iter().filter(|node| is_complete(**node)).count() >= needed;
+                let complete_count = |nodes: &[NodeId]| nodes.iter().filter(|node| is_complete(**node)).count();
+                is_covered &= if needs_all {
+                    let is_short = ring.is_short(partition, own, |node| node != view.me);
+                    let sources = ring.recovery_sources(partition, view.me, is_short);
+                    sources.iter().all(|(set, needed)| complete_count(set.primaries) >= *needed)
+                } else {
+                    complete_count(holders) > 0
+                };
             }
         }
 

@@ -1,10 +1,11 @@
 //! Chooses the nodes that get this node's hints.
 //!
 //! Invariant: a hint goes to a node other than its target only if the target no longer holds the partition,
-//! or if this node is draining or leaving.
+//! or if this node is draining or leaving. It stays in the target's replica set, or goes to the first one if that is gone.
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Presence;
+use shoal_storage::rules::Rule;
 
 use super::{Decommission, DecommissionView};
 
@@ -29,9 +30,10 @@ impl Decommission {
         has_ended: impl FnOnce() -> bool,
     ) -> Receivers {
         let Some(rings) = view.rings else { return Receivers::default() };
-        let preference = rings.target().preference(partition);
+        let region = rings.region_of(target);
+        let set = rings.target().own_set(partition, region);
         if !rings.is_owner(target, partition) {
-            return Receivers { nodes: preference.primaries.clone(), hint_for: None };
+            return Receivers { nodes: set.primaries.to_vec(), hint_for: None };
         }
         if view.alive.contains(&target) || self.presence(view) == Presence::Stays {
             return Receivers { nodes: vec![target], hint_for: None };
@@ -42,14 +44,17 @@ impl Decommission {
             let member = view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
             view.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
         };
-        if let Some(fallback) = preference.fallbacks.iter().copied().find(stays).filter(|_| !has_ended()) {
+        let fallbacks =
+            if Rule::HintsStayInArea.is_broken() { rings.target().layout().members() } else { set.fallbacks };
+        if let Some(fallback) = fallbacks.iter().copied().find(stays).filter(|_| !has_ended()) {
             return Receivers { nodes: vec![fallback], hint_for: Some(target) };
         }
 
         // On fewer holders, the write would be on fewer disks than were acknowledged.
+        let is_near = |node: &NodeId| rings.iter().any(|ring| ring.own_set(partition, region).primaries.contains(node));
         let holders: Vec<NodeId> =
-            rings.owners(partition).into_iter().filter(|node| view.alive.contains(node)).collect();
-        let is_enough = holders.len() >= usize::from(rings.target().numbers(partition.class).w);
+            rings.each_owner(partition).filter(|node| view.alive.contains(node) && is_near(node)).collect();
+        let is_enough = holders.len() >= usize::from(set.numbers.w);
         Receivers { nodes: if is_enough { holders } else { Vec::new() }, hint_for: None }
     }
 }

@@ -48,12 +48,17 @@ impl GcView<'_> {
     pub(crate) fn missing_sources(&self) -> BTreeSet<(NodeId, NodeId)> {
         let (state, mut missing) = (self.metadata.state(), BTreeSet::new());
         let Some(ring) = self.rings.map(|rings| rings.target()) else { return missing };
-        for node in state.replaced().into_keys().filter(|node| self.reaches(*node)) {
-            for partition in partitions_of(&state.classes()).filter(|held| ring.preference(*held).is_primary(node)) {
-                let others = ring.preference(partition).primaries.iter().copied().filter(|other| *other != node);
-                let (reached, absent): (Vec<_>, Vec<_>) = others.partition(|other| self.reaches(*other));
-                if reached.len() < ring.numbers(partition.class).pulls_of_others() {
-                    missing.extend(absent.into_iter().map(|source| (node, source)));
+        let replaced = state.replaced();
+        for node in replaced.keys().copied().filter(|node| self.reaches(*node)) {
+            for partition in partitions_of(&state.classes()) {
+                let Some(own) = ring.set_of(partition, node) else { continue };
+                let is_short = ring.is_short(partition, own, |holder| !replaced.contains_key(&holder));
+                for (set, needed) in ring.recovery_sources(partition, node, is_short) {
+                    let others = set.primaries.iter().copied().filter(|other| *other != node);
+                    let (reached, absent): (Vec<_>, Vec<_>) = others.partition(|other| self.reaches(*other));
+                    if reached.len() < needed {
+                        missing.extend(absent.into_iter().map(|source| (node, source)));
+                    }
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Tombstone GC: settles days.
 //!
 //! Shape: when all members have closed a day, the writes of its actors are on holders. A store *settles* the day by running
-//! anti-entropy on each of its partitions with each other holder, and flushing what that has brought.
+//! anti-entropy on each of its partitions with each other holder in any region, and flushing what that has brought.
 //! Source: docs/design/tombstone-gc.md#rounds.
 //! Invariants: only anti-entropy exchanges count that began after all members had closed the day. A store settles each day
 //! at most once, so that two rounds cannot end with the same day.
@@ -94,7 +94,9 @@ impl RoundExchanges {
         let Some(rings) = view.rings else { return exchanges };
         for partition in partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition)) {
             exchanges.partitions.insert(partition);
-            let is_peer = |node: &NodeId| *node != view.me && round.stores.contains_key(node);
+            let is_skipped =
+                |node| Rule::SettlesAcrossRegions.is_broken() && rings.region_of(node) != rings.region_of(view.me);
+            let is_peer = |node: &NodeId| *node != view.me && round.stores.contains_key(node) && !is_skipped(*node);
             for peer in rings.owners(partition).into_iter().filter(is_peer) {
                 exchanges.left.entry(peer).or_default().insert(partition);
             }

@@ -40,13 +40,13 @@ impl Node {
         self.gossip(now, GossipInput::Lost(node), out);
     }
 
-    /// Returns the live members with which this starting process does not have links in both directions yet.
+    /// Returns the live members of its region with which this starting process does not have links in both directions yet.
     pub(super) fn awaited_links(&self) -> Vec<NodeId> {
         let peers = &self.cluster.peers;
         let (Some(reached_by), Some(layout)) = (&peers.reached_by, self.cluster.metadata.target()) else {
             return Vec::new();
         };
-        let others = layout.members().iter().copied().filter(|node| *node != self.config.node);
+        let others = layout.members_in(self.cluster.metadata.region()).filter(|node| *node != self.config.node);
         let is_linked = |node: &NodeId| reached_by.contains(node) && peers.alive.contains(node);
         others.filter(|node| peers.gossip.liveness(*node).is_live() && !is_linked(node)).collect()
     }

@@ -38,7 +38,7 @@ impl OperatorView<'_> {
 
         let is_short = |ring: &Ring, partition: Partition| {
             // A cluster that grows to n nodes has the further replicas only when the older layout is retired.
-            ring.numbers(partition.class).n < rings.target().numbers(partition.class).n
+            rings.target().sets(partition).any(|set| ring.own_set(partition, set.region).numbers.n < set.numbers.n)
                 || !ring.preference(partition).primaries.iter().all(|node| complete.contains(node))
         };
         let all = self.metadata.state().classes().into_iter().flat_map(partitions);

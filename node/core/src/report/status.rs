@@ -79,8 +79,9 @@ impl<T: Copy> ReportView<'_, T> {
             return Ok(());
         }
         let served = if self.health.serves_relaxed { "only weak and sloppy" } else { "no" };
+        let scope = if self.view.metadata.region().is_empty() { "" } else { " (of its region, if that has three)" };
         Err(format!(
-            "this node serves {served} requests until a majority of the members confirms that its data directory is \
+            "this node serves {served} requests until a majority of the members{scope} confirms that its data directory is \
              up to date: start or reconnect the other nodes"
         ))
     }

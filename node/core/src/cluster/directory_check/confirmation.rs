@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{NodeRequest, PeerResponse, Refusal};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, CellPlace};
 
 use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect};
@@ -175,7 +177,8 @@ impl<T: Copy> DirectoryCheck<T> {
         let is_complete = self.is_proven || confirmed == layout.members().len();
         let is_heard = confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
         self.is_overdue |= !self.is_proven && confirmation.again_at <= now;
-        if confirmation.has_response || confirmation.is_taken || !is_heard || confirmed < layout.majority() {
+        let has_majority = is_majority(layout, view.me, |node| confirmation.confirmed_by.contains(&node));
+        if confirmation.has_response || confirmation.is_taken || !is_heard || !has_majority {
             return;
         }
 
@@ -191,5 +194,39 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 }
 
+/// Returns whether the nodes that `agree` can confirm a process of `claimant`: most members of its region, or of the
+/// cluster if the region is small. Never either of the two, because those need not have a witness in common.
+pub(super) fn is_majority(layout: &Layout, claimant: NodeId, agree: impl Fn(NodeId) -> bool) -> bool {
+    let members = || layout.members().iter().copied();
+    let is_near = |node: NodeId| layout.region_of(node) == layout.region_of(claimant);
+    let near_count = members().filter(|node| is_near(*node)).count();
+    let agreeing = members().filter(|node| agree(*node));
+    if near_count < REGION_MEMBERS_MIN || Rule::RegionConfirmsAlone.is_broken() {
+        return agreeing.count() >= layout.majority();
+    }
+    agreeing.filter(|node| is_near(*node) || Rule::OwnRegionConfirms.is_broken()).count() > near_count / 2
+}
+
+/// Fewest members with which a region confirms alone. One has no witness, and two could not start without each other.
+const REGION_MEMBERS_MIN: usize = 3;
 /// Time for a confirmation, which takes one round trip and one sync.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use shoal_protocol::layout::{Intent, NodeRole};
+
+    use super::*;
+
+    #[test]
+    fn a_region_of_three_confirms_alone_and_a_smaller_one_needs_the_cluster() {
+        let role = |region: &str| NodeRole { region: region.into(), ..NodeRole::active("z") };
+        let roles = ["eu", "eu", "eu", "us", "us", "ap"].map(role);
+        let layout = Layout::new(Intent::first((1..=6).map(NodeId).zip(roles).collect()), BTreeMap::new());
+        let confirm_first = |nodes: &[u64]| is_majority(&layout, NodeId(nodes[0]), |node| nodes.contains(&node.0));
+        assert!(confirm_first(&[1, 2]) && !confirm_first(&[1, 4, 5, 6]));
+        assert!(confirm_first(&[4, 1, 2, 6]) && !confirm_first(&[4, 5, 6]));
+    }
+}

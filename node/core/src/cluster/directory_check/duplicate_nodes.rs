@@ -6,7 +6,7 @@
 //! empty or with copied disks, does not change the first one. (`copied_directories` covers those that get
 //! past this check and then claim the same stores.)
 //! Source: docs/decisions/0040.
-//! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it
+//! Invariants: a confirmed process that is linked to a majority (`is_majority`) ignores refusals. After a node has confirmed one process, it
 //! accepts another one only if the first has given that confirmation up or cannot be asked.
 
 use std::time::Duration;
@@ -19,6 +19,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
+use super::confirmation::is_majority;
 use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect, GONE_AFTER};
 
 /// The checks of processes that share a node's id.
@@ -129,8 +130,8 @@ impl<T: Copy> DirectoryCheck<T> {
     /// Handles the refusal of another node, which is connected to another process of this node.
     pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &DirectoryView<'_>) {
         if self.is_proven() {
-            let is_linked = |node: &&NodeId| **node == view.me || view.linked.contains_key(*node);
-            if view.layout.is_none_or(|layout| layout.members().iter().filter(is_linked).count() >= layout.majority()) {
+            let is_linked = |node: NodeId| node == view.me || view.linked.contains_key(&node);
+            if view.layout.is_none_or(|layout| is_majority(layout, view.me, is_linked)) {
                 return;
             }
             // The other process has taken this one's place while the network was split, and has acknowledged writes since.

@@ -16,7 +16,7 @@ use shoal_storage::rules::Rule;
 
 use super::RebalancingView;
 use super::pulls::PartitionPull;
-use crate::cluster::ring::{Ring, Rings, partitions};
+use crate::cluster::ring::{ReplicaSet, Rings, partitions};
 
 /// The lost votes that no operator has accepted.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,8 +42,9 @@ impl RebalancingView<'_> {
         let specs = self.metadata.keyspaces().values().map(|info| info.spec);
         let classes: BTreeSet<_> = specs.filter(|spec| spec.kind.has_votes()).map(|spec| spec.class).collect();
         for partition in classes.into_iter().flat_map(partitions) {
-            for ring in rings.iter().filter(|ring| are_too_few(ring, partition, |node| self.is_intact(node))) {
-                for node in ring.preference(partition).primaries.iter().filter(is_unaccepted) {
+            let sets = rings.iter().flat_map(|ring| ring.sets(partition));
+            for set in sets.filter(|set| are_too_few(*set, |node| self.is_intact(node))) {
+                for node in set.primaries.iter().filter(is_unaccepted) {
                     lost.partitions.insert(partition);
                     lost.nodes.insert(*node);
                 }
@@ -53,12 +54,14 @@ impl RebalancingView<'_> {
     }
 
     /// Limits a pull to intact sources if there are enough, because after a loss the others serve pulls, too.
-    pub(super) fn preferring_intact(&self, ring: &Ring, mut pull: PartitionPull) -> PartitionPull {
-        let others = || ring.preference(pull.partition).primaries.iter().filter(|node| **node != self.me);
+    pub(super) fn preferring_intact(&self, set: ReplicaSet<'_>, mut pull: PartitionPull) -> PartitionPull {
+        let others = || set.primaries.iter().filter(|node| **node != self.me);
         let partial = &self.metadata.state().losses().partial;
         let serves_partly = |node: &NodeId| {
             let store = self.replaced.get(node);
-            store.is_some_and(|store| partial.contains(&store.incarnation) || self.is_short_of_holders(pull.partition))
+            store.is_some_and(|store| {
+                partial.contains(&store.incarnation) || self.is_short_of_holders(pull.partition, *node)
+            })
         };
         if others().any(serves_partly) && others().filter(|node| self.is_intact(**node)).count() >= pull.needed {
             pull.sources.retain(|node| self.is_intact(*node));
@@ -69,9 +72,7 @@ impl RebalancingView<'_> {
     /// Returns whether this store can lack acknowledged writes, although it has caught up. A store that has returned does
     /// not count here: the one in its place has not voted, but has acknowledged other writes.
     pub(super) fn stays_partial(&self, rings: &Rings) -> bool {
-        rings
-            .iter()
-            .any(|ring| self.held(ring).any(|partition| are_too_few(ring, partition, |node| self.is_named(node))))
+        rings.iter().any(|ring| self.held(ring).any(|(_, set)| are_too_few(set, |node| self.is_named(node))))
     }
 
     fn is_intact(&self, node: NodeId) -> bool {
@@ -93,7 +94,6 @@ impl RebalancingView<'_> {
 }
 
 /// Returns whether a write can have been acknowledged without any of the holders that count.
-fn are_too_few(ring: &Ring, partition: Partition, counts: impl Fn(NodeId) -> bool) -> bool {
-    let holders = ring.preference(partition).primaries.iter();
-    holders.filter(|node| counts(**node)).count() < ring.numbers(partition.class).pulls()
+fn are_too_few(set: ReplicaSet<'_>, counts: impl Fn(NodeId) -> bool) -> bool {
+    set.primaries.iter().filter(|node| counts(**node)).count() < set.numbers.pulls()
 }

@@ -14,7 +14,7 @@ use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
-/// A partition, and how many of its sources it must be pulled from.
+/// A partition, and how many of its sources in one replica set it must be pulled from.
 #[derive(Clone, Debug)]
 pub(super) struct PartitionPull {
     pub(super) partition: Partition,
@@ -23,7 +23,7 @@ pub(super) struct PartitionPull {
 }
 
 /// The reason for a pull.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PullPurpose {
     /// The partition comes in from an older layout.
     Incoming,
@@ -41,7 +41,9 @@ pub(super) struct Pulls {
     /// Pending pulls.
     wanted: BTreeSet<PullSource>,
     /// The steps that are not complete, each with the pulls that it still needs.
-    missing: Vec<(PullPurpose, SortedMap<Partition, PartitionPull>)>,
+    missing: Vec<(PullPurpose, SortedMap<Partition, Vec<PartitionPull>>)>,
+    /// The partitions whose replica set has been short of complete holders.
+    refilled: BTreeSet<(PullPurpose, Partition)>,
     /// The newest store of each member. Completed pulls count only for these stores.
     stores: BTreeMap<NodeId, Actor>,
     /// Sources that could not deliver a partition, each with the time until which others are preferred.
@@ -80,8 +82,18 @@ fn is_from(pulled: &Pulled, source: PullSource) -> bool {
 impl Pulls {
     /// Returns the pulls that still count for another target. Incoming partitions must be pulled again,
     /// because more may have been written in between.
-    pub(super) fn toward_another(self) -> Self {
-        Self { recovered: self.recovered, stores: self.stores, ..Self::default() }
+    pub(super) fn toward_another(mut self) -> Self {
+        self.refilled.retain(|(purpose, _)| *purpose == PullPurpose::Recovery);
+        Self { recovered: self.recovered, refilled: self.refilled, stores: self.stores, ..Self::default() }
+    }
+
+    /// Returns whether a partition must be pulled from the other replica sets, too. That stays so when the neighbours
+    /// have caught up, because earlier pulls from them brought only their remains.
+    pub(super) fn needs_refill(&mut self, purpose: PullPurpose, partition: Partition, is_short: bool) -> bool {
+        if is_short {
+            self.refilled.insert((purpose, partition));
+        }
+        self.refilled.contains(&(purpose, partition))
     }
 
     /// Returns the number of pending pulls, and the number of all pulls for the present target.
@@ -121,13 +133,12 @@ impl Pulls {
         drawbacks: impl Fn(NodeId) -> Drawbacks,
         wanted: &mut BTreeSet<PullSource>,
     ) -> bool {
-        let missing: SortedMap<Partition, PartitionPull> = pulls
-            .into_iter()
-            .filter(|pull| pull.missing(self.pulled_for(purpose)) > 0)
-            .map(|pull| (pull.partition, pull))
-            .collect();
+        let mut missing: SortedMap<Partition, Vec<PartitionPull>> = SortedMap::new();
+        for pull in pulls.into_iter().filter(|pull| pull.missing(self.pulled_for(purpose)) > 0) {
+            missing.or_insert_with(pull.partition, Vec::new).push(pull);
+        }
 
-        for pull in missing.values() {
+        for pull in missing.values().flatten() {
             let pulled = self.pulled_for(purpose);
             let mut left: Vec<PullSource> = pull.sources.iter().map(|node| (pull.partition, *node)).collect();
             left.retain(|source| !is_from(pulled, *source));
@@ -163,7 +174,7 @@ impl Pulls {
         let mut has_all = false;
         for (purpose, pulls) in &mut self.missing {
             let pulled = if *purpose == PullPurpose::Incoming { &self.incoming } else { &self.recovered };
-            if pulls.get(&partition).is_some_and(|pull| pull.missing(pulled) == 0) {
+            if pulls.get(&partition).is_some_and(|sets| sets.iter().all(|pull| pull.missing(pulled) == 0)) {
                 pulls.remove(&partition);
                 has_all |= pulls.is_empty();
             }
@@ -182,7 +193,7 @@ impl Pulls {
         self.missing.iter().any(|(purpose, pulls)| {
             let pulled = self.pulled_for(*purpose);
             let is_left = |node: &NodeId| !is_requested((partition, *node)) && !is_from(pulled, (partition, *node));
-            pulls.get(&partition).is_some_and(|pull| pull.sources.iter().any(is_left))
+            pulls.get(&partition).is_some_and(|sets| sets.iter().flat_map(|pull| &pull.sources).any(is_left))
         })
     }
 
@@ -255,5 +266,33 @@ mod tests {
         assert_eq!(need(&mut pulls, &[2], &[7, 8]), BTreeSet::from([(partition(2), NodeId(7))]), "others it may have");
         pulls.begin(NOW + AVOIDED_FOR);
         assert_eq!(need(&mut pulls, &[1], &[7, 8]), from(7));
+    }
+
+    #[test]
+    fn a_partition_needs_its_sources_in_each_replica_set() {
+        let (mut pulls, mut wanted) = (Pulls::default(), BTreeSet::new());
+        let pull =
+            |nodes: [u64; 3]| PartitionPull { partition: partition(1), sources: nodes.map(NodeId).into(), needed: 2 };
+        pulls.need(
+            PullPurpose::Incoming,
+            vec![pull([1, 2, 3]), pull([4, 5, 6])],
+            |_| Drawbacks::default(),
+            &mut wanted,
+        );
+        pulls.want(&wanted);
+        assert_eq!([4, 5, 1, 2].map(|node| pulls.done((partition(1), NodeId(node)))), [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_refill_lasts_as_long_as_the_pulls_of_remains_count() {
+        let (mut pulls, purposes) = (Pulls::default(), [PullPurpose::Incoming, PullPurpose::Recovery]);
+        for purpose in purposes {
+            assert_eq!(
+                [false, true, false].map(|is_short| pulls.needs_refill(purpose, partition(1), is_short)),
+                [false, true, true]
+            );
+        }
+        let mut pulls = pulls.toward_another();
+        assert_eq!(purposes.map(|purpose| pulls.needs_refill(purpose, partition(1), false)), [false, true]);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_protocol::id::{LayoutId, NodeId, Partition, ReplicationClass};
+use shoal_protocol::id::{LayoutId, NodeId, ReplicationClass};
 use shoal_protocol::layout::{Layout, NodeState, StoreMark};
 use shoal_protocol::member::Liveness;
 use shoal_protocol::time::Instant;
@@ -106,7 +106,14 @@ impl Rebalancing {
             if !layout.lists(me) || layout.names(me, store) || self.has_caught_up(layout.id()) {
                 continue;
             }
-            let pulls = view.lost(ring).map(|pull| view.preferring_intact(ring, pull)).collect();
+            let mut pulls = Vec::new();
+            for (partition, own) in view.held(ring) {
+                let is_short = ring.is_short(partition, own, |node| view.is_complete(node));
+                let refills = self.pulls.needs_refill(PullPurpose::Recovery, partition, is_short);
+                for (set, needed) in ring.recovery_sources(partition, me, refills) {
+                    pulls.push(view.pull(partition, set, needed, |node| view.metadata.has_met(node)));
+                }
+            }
             if self.pulls.need(PullPurpose::Recovery, pulls, |node| view.drawbacks(node), wanted) {
                 self.caught_up.insert(layout.id());
                 tracing::info!(layout = %layout.id(), "caught up with the other replicas");
@@ -133,30 +140,45 @@ impl Rebalancing {
             if view.metadata.state().synced().contains(&Synced { store, from, to, class, stores }) {
                 continue;
             }
-            let pulls = step.incoming(class, me).map(|partition| self.incoming(view, step, partition)).collect();
+            let pulls = self.incoming(view, step, class);
             if self.pulls.need(PullPurpose::Incoming, pulls, |node| view.drawbacks(node), wanted) {
                 out.push(Effect::Attest(MetadataInput::Synced { from, to, class, stores }));
             }
         }
     }
 
-    /// Returns the pull of a partition that comes in.
-    fn incoming(&self, view: &RebalancingView<'_>, step: RebalancingStep<'_>, partition: Partition) -> PartitionPull {
-        let me = view.me;
-        let layout = step.from.layout();
-        let holders = &step.from.preference(partition).primaries;
-        // If this node was a holder and has lost nothing, one source less is needed.
-        let is_own = holders.contains(&me) && self.has_all_of(view, layout);
+    /// Returns the pulls of the partitions of a replication class that come in.
+    fn incoming(
+        &mut self,
+        view: &RebalancingView<'_>,
+        step: RebalancingStep<'_>,
+        class: ReplicationClass,
+    ) -> Vec<PartitionPull> {
         let target = step.to.layout().id();
         let is_fenced = |node| Rule::PullsFromFenced.is_broken() || is_fenced(view.metadata.state(), node, target);
-        let is_source = |node: &&NodeId| **node != me && is_fenced(**node) && view.knows_this_store(**node);
-        let pull = PartitionPull {
-            partition,
-            sources: holders.iter().filter(is_source).copied().collect(),
-            needed: (step.from.numbers(partition.class).pulls().saturating_sub(usize::from(is_own)))
-                .min(view.others_left(step.from, partition)),
-        };
-        view.preferring_intact(step.from, pull)
+        let is_source = |node: NodeId| is_fenced(node) && view.knows_this_store(node);
+        let has_all = self.has_all_of(view, step.from.layout());
+        // A refill here would hide most histories in which that of catching up is too small.
+        let may_refill = !Rule::RefillsFromAfar.is_broken() && !Rule::RefillsFromAllRegions.is_broken();
+
+        let mut pulls = Vec::new();
+        for (partition, mut sets) in step.incoming(class, view.me) {
+            let is_short = sets.iter().any(|set| step.from.is_short(partition, *set, |node| view.is_complete(node)));
+            if may_refill && self.pulls.needs_refill(PullPurpose::Incoming, partition, is_short) {
+                sets = step.from.sets(partition).collect();
+            }
+            for set in sets {
+                // If this node was a holder and has lost nothing, one source less is needed.
+                let is_own = has_all && set.primaries.contains(&view.me);
+                pulls.push(view.pull(
+                    partition,
+                    set,
+                    set.numbers.pulls().saturating_sub(usize::from(is_own)),
+                    is_source,
+                ));
+            }
+        }
+        pulls
     }
 
     /// Returns whether this node has all data that a layout assigns to it.
@@ -189,7 +211,7 @@ fn attest_fences(view: &RebalancingView<'_>, rings: &Rings, mark: StoreMark, out
         let layout = ring.layout();
         let is_known = !layout.lists(me) || layout.names(me, mark);
         let has_rejoined = view.metadata.state().has_rejoined(store);
-        is_known || has_rejoined && view.held(ring).all(|partition| view.has_met_enough(ring, partition))
+        is_known || has_rejoined && view.held(ring).all(|(_, set)| view.has_met_enough(set))
     };
     if rings.iter().all(has_met) {
         out.push(Effect::Attest(MetadataInput::Fenced { layouts }));

@@ -10,7 +10,7 @@ use shoal_storage::rules::Rule;
 
 use super::pulls::{Drawbacks, PartitionPull};
 use crate::cluster::metadata::ClusterMetadata;
-use crate::cluster::ring::{Ring, Rings, partitions};
+use crate::cluster::ring::{ReplicaSet, Ring, Rings, partitions};
 
 pub(crate) struct RebalancingView<'a> {
     pub(crate) me: NodeId,
@@ -38,27 +38,27 @@ impl RebalancingView<'_> {
         self.metadata.state().classes()
     }
 
-    /// Returns all partitions that this node holds under a layout.
-    pub(super) fn held<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = Partition> + 'a {
+    /// Returns all partitions that this node holds under a layout, each with its replica set.
+    pub(super) fn held<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = (Partition, ReplicaSet<'a>)> + 'a {
         let all = self.classes().into_iter().flat_map(partitions);
-        all.filter(|partition| ring.preference(*partition).is_primary(self.me))
+        all.filter_map(move |partition| Some((partition, ring.set_of(partition, self.me)?)))
     }
 
-    /// Returns the pulls that restore this node's partitions under a layout.
-    pub(super) fn lost<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = PartitionPull> + 'a {
-        self.held(ring).map(|partition| {
-            let holders = ring.preference(partition).primaries.iter().copied();
-            PartitionPull {
-                partition,
-                needed: ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition)),
-                sources: holders.filter(|node| *node != self.me && self.metadata.has_met(*node)).collect(),
-            }
-        })
+    /// Returns the pull from `needed` other holders of a set, or from all that are left.
+    pub(super) fn pull(
+        &self,
+        partition: Partition,
+        set: ReplicaSet<'_>,
+        needed: usize,
+        is_source: impl Fn(NodeId) -> bool,
+    ) -> PartitionPull {
+        let sources = set.primaries.iter().copied().filter(|node| *node != self.me && is_source(*node)).collect();
+        self.preferring_intact(set, PartitionPull { partition, sources, needed: needed.min(self.others_left(set)) })
     }
 
     /// Returns the number of other holders that were not given up as lost.
-    pub(super) fn others_left(&self, ring: &Ring, partition: Partition) -> usize {
-        let holders = ring.preference(partition).primaries.iter();
+    fn others_left(&self, set: ReplicaSet<'_>) -> usize {
+        let holders = set.primaries.iter();
         let state = self.metadata.state();
         holders.filter(|node| **node != self.me && !state.is_given_up(**node)).count()
     }
@@ -73,36 +73,38 @@ impl RebalancingView<'_> {
     /// lists it.
     pub(super) fn has_met_owners(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
-        let mut lists_me = rings.iter().filter(|ring| ring.preference(partition).is_primary(self.me));
-        !self.is_renewing
-            && self.metadata.store_generation().is_some()
-            && lists_me.all(|ring| self.has_met_enough(ring, partition))
+        let mut own_sets = rings.iter().filter_map(|ring| ring.set_of(partition, self.me));
+        !self.is_renewing && self.metadata.store_generation().is_some() && own_sets.all(|set| self.has_met_enough(set))
     }
 
     /// Returns whether this store has exchanged views with N - W + 1 other holders. One of them then knows of
     /// each holder that was replaced, and of each that an earlier ack names. With W = 1 there are only N - 1
     /// others, and all are needed.
-    pub(super) fn has_met_enough(&self, ring: &Ring, partition: Partition) -> bool {
-        let others = ring.preference(partition).primaries.iter().filter(|node| **node != self.me);
-        let met = others.filter(|node| self.metadata.has_met(**node)).count();
-        met >= ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition))
+    pub(super) fn has_met_enough(&self, set: ReplicaSet<'_>) -> bool {
+        let met = set.primaries.iter().filter(|node| **node != self.me && self.metadata.has_met(**node)).count();
+        met >= set.numbers.pulls_of_others().min(self.others_left(set))
     }
 
-    /// Returns whether so many holders lost their stores that the complete ones cannot restore a partition.
+    /// Returns whether a node is neither catching up nor given up.
+    pub(super) fn is_complete(&self, node: NodeId) -> bool {
+        !self.replaced.contains_key(&node) && !self.metadata.state().is_given_up(node)
+    }
+
+    /// Returns whether so many in the set of `holder` lost their stores that the complete ones cannot restore a partition.
     /// Then the other holders show each other what they have left. Otherwise all of them would wait for ever.
-    pub(super) fn is_short_of_holders(&self, partition: Partition) -> bool {
-        let is_short = |ring: &Ring| {
-            let primaries = ring.preference(partition).primaries.iter();
-            let is_lost = |node: &NodeId| self.replaced.contains_key(node) || self.metadata.state().is_given_up(*node);
-            primaries.filter(|node| !is_lost(node)).count() < ring.numbers(partition.class).pulls_of_others()
-        };
-        self.rings.is_some_and(|rings| rings.iter().any(is_short))
+    pub(super) fn is_short_of_holders(&self, partition: Partition, holder: NodeId) -> bool {
+        let Some(rings) = self.rings else { return false };
+        rings.iter().any(|ring| {
+            let set =
+                ring.set_of(partition, holder).unwrap_or_else(|| ring.own_set(partition, rings.region_of(holder)));
+            ring.is_short(partition, set, |node| self.is_complete(node))
+        })
     }
 
     /// Returns whether this store may be pulled from while it is catching up. The other holders must know that it has lost
     /// data, or they would take it for complete.
     pub(super) fn may_show_remains(&self, partition: Partition) -> bool {
-        self.is_short_of_holders(partition) && self.has_met_owners(partition)
+        self.is_short_of_holders(partition, self.me) && self.has_met_owners(partition)
     }
 
     /// Returns whether this node no longer owns a partition. Partitions of hints are never given away, and

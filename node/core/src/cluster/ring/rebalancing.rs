@@ -7,6 +7,7 @@
 //! synced (see `Numbers`), among them every *receiver*: a new holder that is no old one.
 //! Also, a majority of its members must be fenced: then the node that retires it
 //! knows every keyspace acknowledged under it.
+//! All this is counted in each replica set. When an area changes, each new set pulls from every old one.
 //! Source: docs/design/layouts.md#rebalancing. A layout is retired as a whole
 //! (docs/decisions/0019).
 //! Invariant: reachability of nodes plays no role here.
@@ -16,7 +17,7 @@ use std::collections::BTreeSet;
 use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
 use shoal_storage::rules::Rule;
 
-use super::{Ring, partitions};
+use super::{ReplicaSet, Ring, partitions};
 
 /// The rebalancing from an older layout to the target.
 #[derive(Clone, Copy, Debug)]
@@ -47,23 +48,41 @@ impl Evidence {
     }
 }
 
-impl RebalancingStep<'_> {
-    /// Returns whether the new holders must pull a partition.
-    #[must_use]
-    pub fn moves(&self, partition: Partition) -> bool {
-        let holders = |ring: &Ring| {
-            let store = |node: &NodeId| (*node, ring.layout().stores().get(node).copied());
-            let mut holders: Vec<_> = ring.preference(partition).primaries.iter().map(store).collect();
-            holders.sort_unstable();
-            holders
+impl<'a> RebalancingStep<'a> {
+    /// Returns the old sets from which the holders of a new set must pull; none if it does not move.
+    fn sources(self, partition: Partition, new: ReplicaSet<'_>) -> Vec<ReplicaSet<'a>> {
+        if self.from.predates(partition.class, self.to) {
+            return Vec::new();
+        }
+        let old = self.from.own_set(partition, new.region);
+        if self.changes_area(partition) {
+            // A coordinator can have another own set now, and `global` another majority.
+            let rule = if old.region == new.region { Rule::StayingRegionsPull } else { Rule::PullsFromAllRegions };
+            return if rule.is_broken() { vec![old] } else { self.from.sets(partition).collect() };
+        }
+
+        let stays = |node: &NodeId| {
+            old.primaries.contains(node) && self.from.layout().stores().get(node) == self.to.layout().stores().get(node)
         };
-        self.from.numbers(partition.class) != self.to.numbers(partition.class) || holders(self.from) != holders(self.to)
+        if old.numbers == new.numbers && new.primaries.iter().all(stays) { Vec::new() } else { vec![old] }
     }
 
-    /// Returns the partitions of a replication class that a node must pull.
-    pub fn incoming(&self, class: ReplicationClass, node: NodeId) -> impl Iterator<Item = Partition> + '_ {
-        partitions(class)
-            .filter(move |partition| self.to.preference(*partition).is_primary(node) && self.moves(*partition))
+    /// Returns whether the sets have other regions, or another order. The name of a single set does not matter.
+    fn changes_area(self, partition: Partition) -> bool {
+        (self.from.sets(partition).len() > 1 || self.to.sets(partition).len() > 1)
+            && self.from.regions(partition.class).ne(self.to.regions(partition.class))
+    }
+
+    /// Returns the partitions of a replication class that a node must pull, each with the old sets to pull from.
+    pub fn incoming(
+        self,
+        class: ReplicationClass,
+        node: NodeId,
+    ) -> impl Iterator<Item = (Partition, Vec<ReplicaSet<'a>>)> {
+        partitions(class).filter_map(move |partition| {
+            let sources = self.sources(partition, self.to.set_of(partition, node)?);
+            (!sources.is_empty()).then_some((partition, sources))
+        })
     }
 
     /// Returns whether the older layout can be retired, given the replication classes of all keyspaces.
@@ -73,32 +92,79 @@ impl RebalancingStep<'_> {
         // stays.
         !self.to.layout().members().is_empty()
             && evidence.suffices(layout.members(), layout.majority(), |node| evidence.fenced.contains(node))
-            && classes.into_iter().flat_map(partitions).all(|partition| self.is_done(partition, evidence))
+            && classes
+                .into_iter()
+                .flat_map(partitions)
+                .all(|partition| self.to.sets(partition).all(|new| self.is_done(partition, new, evidence)))
     }
 
-    fn is_done(&self, partition: Partition, evidence: &Evidence) -> bool {
-        let class = partition.class;
-        let (old, new) = (&self.from.preference(partition).primaries, &self.to.preference(partition).primaries);
-        let is_synced = |node: &NodeId| evidence.synced.contains(&(*node, class));
+    fn is_done(&self, partition: Partition, new: ReplicaSet<'_>, evidence: &Evidence) -> bool {
+        let holders = &self.from.preference(partition).primaries;
         // Concurrent changes can leave an area without members. Its data must then stay where it is.
-        if new.is_empty() {
-            return old.iter().all(|node| evidence.gone.contains(node));
+        if new.primaries.is_empty() {
+            return holders.iter().all(|node| evidence.gone.contains(node));
         }
-        // TODO(gmove): count in each replica set.
+
+        let is_fenced = |old: &ReplicaSet<'_>| {
+            evidence.suffices(old.primaries, old.numbers.fences(), |node| evidence.fenced.contains(node))
+        };
+        let (old, sources) = (self.from.own_set(partition, new.region), self.sources(partition, new));
+        if sources.is_empty() {
+            // Otherwise one absent region would hold up every change in the others.
+            let is_exempt = !old.region.is_empty() && !Rule::OnlyMovingSetsFence.is_broken();
+            return is_exempt || is_fenced(&old);
+        }
+
+        let is_synced = |node: &NodeId| evidence.synced.contains(&(*node, partition.class));
+        let has_received = |node: &NodeId| holders.contains(node) || is_synced(node);
         // This rule would hide most histories in which S is too small.
-        let awaits_receivers = !Rule::EveryReceiver.is_broken() && !Rule::Syncs.is_broken();
-        if awaits_receivers && !evidence.suffices(new, new.len(), |node| old.contains(node) || is_synced(node)) {
-            return false;
+        let skips_receivers = Rule::EveryReceiver.is_broken() || Rule::Syncs.is_broken();
+        let skips_syncs = Rule::AllRegionsSync.is_broken() && self.changes_area(partition) && old.region == new.region;
+        sources.iter().all(is_fenced)
+            && (skips_receivers || evidence.suffices(new.primaries, new.primaries.len(), has_received))
+            && (skips_syncs || evidence.suffices(new.primaries, new.numbers.syncs(), is_synced))
+    }
+}
+
+impl Ring {
+    /// Returns whether the complete holders of a set are too few to restore another one. If it is the only set, all
+    /// other holders must do, also with W = 1.
+    pub(crate) fn is_short(
+        &self,
+        partition: Partition,
+        set: ReplicaSet<'_>,
+        is_complete: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let needed = if self.sets(partition).len() > 1 { set.numbers.pulls() } else { set.numbers.pulls_of_others() };
+        set.primaries.iter().filter(|node| is_complete(**node)).count() < needed
+    }
+
+    /// Returns the sets from which a holder catches up, each with the number of its other holders that are needed: the
+    /// holder's own set, and all others if that one `is_short`.
+    pub(crate) fn recovery_sources(
+        &self,
+        partition: Partition,
+        node: NodeId,
+        is_short: bool,
+    ) -> Vec<(ReplicaSet<'_>, usize)> {
+        let (mut own, mut far): (Vec<_>, Vec<_>) = self.sets(partition).partition(|set| set.primaries.contains(&node));
+        let needs_own = if is_short { Rule::RefillsWithRemains } else { Rule::CatchesUpInRegion };
+        if needs_own.is_broken() && !far.is_empty() {
+            own.clear();
+        } else if !is_short || Rule::RefillsFromAfar.is_broken() {
+            far.clear();
+        } else if Rule::RefillsFromAllRegions.is_broken() {
+            far.truncate(1);
         }
-        evidence.suffices(old, self.from.numbers(class).fences(), |node| evidence.fenced.contains(node))
-            && (!self.moves(partition) || evidence.suffices(new, self.to.numbers(class).syncs(), is_synced))
+        let own = own.into_iter().map(|set| (set, set.numbers.pulls_of_others()));
+        own.chain(far.into_iter().map(|set| (set, set.numbers.pulls()))).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
-    use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
+    use shoal_protocol::layout::{AreaRecord, Intent, Layout, NodeRole, StoreMark};
 
     use super::*;
 
@@ -171,5 +237,65 @@ mod tests {
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[])));
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[3])), "two holders are left");
         assert!(step.is_over([CLASS], &evidence(&[1], &[1], &[2, 3])));
+    }
+
+    /// Creates a layout with nodes 1 to 3 in eu, 4 to 6 in us, 7 to 9 in ap, and further ones in eu.
+    fn regional(count: u64, area: &[&str]) -> Ring {
+        let region = |n: u64| ["eu", "us", "ap", "eu"][(n as usize - 1) / 3];
+        let role = |n| (NodeId(n), NodeRole { region: region(n).into(), ..NodeRole::active("z") });
+        let mut intent = Intent::of((1..=count).map(role).collect());
+        intent.areas.insert(0, AreaRecord::first(area.iter().copied().map(String::from).collect()));
+        Ring::new(Layout::new(intent, (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor(n)))).collect()))
+    }
+
+    fn source_regions(step: RebalancingStep<'_>, node: u64) -> BTreeSet<&str> {
+        step.incoming(CLASS, NodeId(node)).flat_map(|(_, sets)| sets).map(|set| set.region).collect()
+    }
+
+    #[test]
+    fn a_join_needs_only_its_region_and_a_majority_of_all_members() {
+        let [from, to] = &[9, 10].map(|count| regional(count, &["us", "eu", "ap"]));
+        let step = RebalancingStep { from, to };
+        assert_eq!(source_regions(step, 10), BTreeSet::from(["eu"]));
+        assert!(source_regions(step, 4).is_empty());
+        assert!(is_over(step, &[1, 2, 3, 4, 5], &[1, 2, 10]));
+        assert!(!is_over(step, &[1, 2, 3, 4], &[1, 2, 10]));
+        assert!(!is_over(step, &[1, 4, 5, 6, 7, 8, 9], &[1, 2, 10]));
+    }
+
+    #[test]
+    fn when_an_area_changes_each_new_set_pulls_from_every_old_one() {
+        let (from, all) = (&regional(9, &["eu", "us"]), Vec::from_iter(1..=9));
+        for area in [&["eu", "us", "ap"][..], &["us", "eu"], &["eu"]] {
+            let to = &regional(9, area);
+            let step = RebalancingStep { from, to };
+            assert_eq!(source_regions(step, 1), BTreeSet::from(["eu", "us"]));
+            assert_eq!(source_regions(step, 7).len(), if area.contains(&"ap") { 2 } else { 0 });
+            assert!(is_over(step, &all, &all[1..]));
+            assert!(!is_over(step, &all, &all[2..]), "eu is not synced");
+            assert!(!is_over(step, &[1, 2, 3, 4, 7, 8, 9], &all), "us is not fenced");
+            assert!(step.is_over([CLASS], &evidence(&[1, 2, 3, 7, 8], &all, &[4, 5, 6])));
+        }
+    }
+
+    #[test]
+    fn naming_the_region_moves_nothing() {
+        assert!(is_over(RebalancingStep { from: &ring(3, None), to: &regional(3, &["eu"]) }, &[1, 2], &[]));
+    }
+
+    #[test]
+    fn a_store_catches_up_from_other_regions_only_if_its_own_is_short() {
+        let (ring, partition) = (regional(7, &["eu", "us", "ap"]), Partition { class: CLASS, index: 0 });
+        for (lost, expected) in [
+            (vec![1, 4, 5], vec![("eu", 2)]),
+            (vec![1, 2], vec![("eu", 2), ("us", 2), ("ap", 1)]),
+            (vec![7], vec![("ap", 0), ("eu", 2), ("us", 2)]),
+        ] {
+            let node = NodeId(lost[0]);
+            let is_short =
+                ring.is_short(partition, ring.set_of(partition, node).unwrap(), |one| !lost.contains(&one.0));
+            let sources = ring.recovery_sources(partition, node, is_short);
+            assert_eq!(sources.iter().map(|(set, needed)| (set.region, *needed)).collect::<Vec<_>>(), expected);
+        }
     }
 }
