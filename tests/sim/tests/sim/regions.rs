@@ -1,5 +1,7 @@
 //! Clusters in several regions: random histories, and a script for each rule.
 
+mod moves;
+
 use shoal_storage::rules::Rule;
 
 /// Checks that a script comes out right with all rules, and wrong without `rule`.
