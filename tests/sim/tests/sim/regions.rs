@@ -3,6 +3,8 @@
 mod levels;
 mod promises;
 
+mod moves;
+
 use shoal_storage::rules::Rule;
 
 /// Checks that a script comes out right with all rules, and wrong without `rule`.
