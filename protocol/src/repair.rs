@@ -149,6 +149,9 @@ pub struct Root {
     pub bytes: u64,
     /// Whether the replica's node is walking this partition with any peer, or is about to with the requester.
     pub is_walking: bool,
+    /// Whether the replica has yet to get this partition from other regions, by itself or through a neighbor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_behind: bool,
 }
 
 /// The response to a `PageRequest`.

@@ -19,6 +19,7 @@ mod invariants;
 mod metrics;
 mod tasks;
 mod timers;
+mod unconfirmed;
 
 use std::collections::{BTreeSet, VecDeque};
 

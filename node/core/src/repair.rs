@@ -8,7 +8,7 @@
 //! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from hints.
 //! Source: docs/design/repair.md.
 //! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
-//! with each peer, and none begins while `EXCHANGES_MAX` are at work. Repair keeps to its budget. Every step can be repeated safely,
+//! with each peer, and none begins while `EXCHANGES_MAX` are at work; those with other `regions` count apart. Repair keeps to its budget. Every step can be repeated safely,
 //! because objects are merged.
 
 mod anti_entropy;
@@ -21,6 +21,7 @@ mod monitor;
 mod progress;
 mod range_heal;
 mod rate_limit;
+mod regions;
 mod scrub;
 mod stalls;
 
@@ -43,6 +44,7 @@ use self::calls::{CallPurpose, RepairCall, RepairCalls};
 use self::heal::Heals;
 use self::monitor::Monitor;
 use self::rate_limit::RateLimit;
+use self::regions::RegionRepair;
 use self::scrub::Scrub;
 
 pub use self::anti_entropy::schedule::Clean;
@@ -55,6 +57,7 @@ pub use self::hinted_handoff::effect::{
 pub(crate) use self::hinted_handoff::notices::{HandoffNotice, Notices};
 pub use self::input::{HeldData, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
 pub use self::rate_limit::Moved;
+pub use self::regions::RegionMap;
 
 /// Plans and performs anti-entropy exchanges, the scrub, and the restoring of damaged rows.
 #[derive(Debug)]
@@ -76,6 +79,7 @@ pub struct Repair {
     rng: ChaCha8Rng,
     metrics: RepairMetrics,
     monitor: Monitor,
+    regions: RegionRepair,
     now: Instant,
 }
 
@@ -108,6 +112,7 @@ impl Repair {
             rng,
             metrics: RepairMetrics::default(),
             monitor: Monitor::new(me),
+            regions: RegionRepair::default(),
             now: Instant(0),
         }
     }
@@ -121,12 +126,19 @@ impl Repair {
             RepairInput::PeerUp(node) => {
                 self.alive.insert(node);
                 self.schedule.peer_reachable(now, node);
+                self.fetch_after_return(node);
+                self.review_regions();
             }
             RepairInput::PeerDown(node) => self.lose(node, out),
             RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
             RepairInput::Wanted { pulls } => self.schedule.want(now, self.exchanges_count, &pulls),
             RepairInput::Rate(rate) => self.set_rate(rate),
-            RepairInput::Lost { peer, partitions } => self.schedule.suspect(now, peer, partitions),
+            RepairInput::Lost { peer, partitions } => {
+                for partition in partitions {
+                    self.note_missed(peer, partition);
+                }
+            }
+            RepairInput::SyncRegions(id) => self.sync_regions(id),
             RepairInput::AntiEntropy(wanted) => {
                 for (peer, partitions) in wanted {
                     self.schedule.hurry(now, peer, partitions);
@@ -167,8 +179,8 @@ impl Repair {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let calls = self.calls.next_deadline().filter(|at| *at < NEVER);
-        let exchange = self.has_capacity().then(|| self.schedule.next_at(|node| self.exchanges.contains_key(&node)));
-        let others = [calls, exchange.flatten(), self.scrub.next_at(), self.heals.next_at(self.now)];
+        let exchange = self.next_exchange_at();
+        let others = [calls, exchange, self.scrub.next_at(), self.heals.next_at(self.now)];
         others.into_iter().chain([self.blocked_until, self.monitor.check_at]).flatten().min()
     }
 
@@ -220,6 +232,7 @@ impl Repair {
         self.monitor.stalls.retain(|(_, peer)| peer != node);
         self.schedule.peer_unreachable(node);
         self.give_up_exchanges(|peer| peer == node, out);
+        self.review_regions();
         for call in self.calls.take(|call| call.to == node).iter() {
             self.on_no_response(call);
         }

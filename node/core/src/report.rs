@@ -14,6 +14,7 @@ mod members;
 mod metrics;
 mod readiness;
 mod redundancy;
+mod regions;
 mod removal;
 mod repair;
 mod status;

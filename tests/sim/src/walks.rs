@@ -8,7 +8,7 @@ mod side;
 
 use std::time::Duration;
 
-use shoal_core::repair::{HeldData, Holding, RepairConfig, RepairInput};
+use shoal_core::repair::{HeldData, Holding, RegionMap, RepairConfig, RepairInput};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
@@ -29,6 +29,10 @@ pub struct Replicas {
     pub dice: Dice,
     /// Encoded bytes of all messages so far.
     pub wire_bytes: u64,
+    /// The region of each side, which `hold` tells it; empty without regions.
+    pub regions: Vec<&'static str>,
+    /// The bytes that were sent to another region.
+    pub far_bytes: u64,
     pub loss_percent: u32,
     /// Changes each response on its way.
     pub tamper: fn(&mut PeerResponse),
@@ -49,6 +53,17 @@ type Asker = (usize, RequestId);
 enum WalkMessage {
     Request(Asker, Day, PeerRequest),
     Response(RequestId, PeerResponse),
+    Notice(NodeId, Partition),
+}
+
+impl WalkMessage {
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Request(_, _, request) => codec::encode(request).len() as u64,
+            Self::Response(_, response) => codec::encode(response).len() as u64,
+            Self::Notice(..) => 0,
+        }
+    }
 }
 
 impl Replicas {
@@ -57,7 +72,17 @@ impl Replicas {
     pub fn new(count: usize, partitions: Vec<Partition>, settings: WalkSettings, mut dice: Dice) -> Self {
         let sides = (0..count).map(|index| Side::open(index, SimDisk::default(), settings, &mut dice)).collect();
         let in_flight = Vec::new();
-        let mut replicas = Self { sides, dice, wire_bytes: 0, loss_percent: 0, tamper: |_| {}, partitions, in_flight };
+        let mut replicas = Self {
+            sides,
+            dice,
+            wire_bytes: 0,
+            regions: Vec::new(),
+            far_bytes: 0,
+            loss_percent: 0,
+            tamper: |_| {},
+            partitions,
+            in_flight,
+        };
         for index in 0..count {
             replicas.hold(index, false);
         }
@@ -68,7 +93,15 @@ impl Replicas {
     pub fn hold(&mut self, index: usize, is_leftover: bool) {
         let holding = Holding { others: self.others(index).collect(), heal_count: 1, is_leftover };
         let partitions = self.partitions.iter().map(|partition| (*partition, holding.clone())).collect();
-        let held = HeldData { partitions, keyspaces: [(CLASS, KEYSPACES.into())].into(), ..HeldData::default() };
+        let mut regions = RegionMap::default();
+        for (node, region) in (0..).map(NodeId).zip(&self.regions) {
+            regions.far.extend((*region != self.regions[index]).then(|| (node, (*region).to_owned())));
+            for partition in &self.partitions {
+                regions.holders.entry(*partition).or_default().push(node);
+            }
+        }
+        let held =
+            HeldData { partitions, regions, keyspaces: [(CLASS, KEYSPACES.into())].into(), ..HeldData::default() };
         self.sides[index].tell(RepairInput::Held(held));
     }
 
@@ -94,7 +127,7 @@ impl Replicas {
         self.collect();
         self.in_flight.retain(|(to, message)| match message {
             WalkMessage::Request((from, _), ..) => *from != index,
-            WalkMessage::Response(..) => *to != index,
+            WalkMessage::Response(..) | WalkMessage::Notice(..) => *to != index,
         });
     }
 
@@ -118,13 +151,10 @@ impl Replicas {
             self.sides[*index].work();
         } else if !self.in_flight.is_empty() {
             let (to, mut message) = self.in_flight.swap_remove(drawn - busy.len());
-            self.wire_bytes += match &mut message {
-                WalkMessage::Request(_, _, request) => codec::encode(&*request).len(),
-                WalkMessage::Response(_, response) => {
-                    (self.tamper)(response);
-                    codec::encode(&*response).len()
-                }
-            } as u64;
+            if let WalkMessage::Response(_, response) = &mut message {
+                (self.tamper)(response);
+            }
+            self.wire_bytes += message.bytes();
             if !self.dice.percent(self.loss_percent) {
                 self.sides[to].receive(message);
             }
@@ -140,7 +170,9 @@ impl Replicas {
     }
 
     fn collect(&mut self) {
-        for side in self.sides.iter_mut() {
+        for (from, side) in self.sides.iter_mut().enumerate() {
+            let far = side.outbox.iter().filter(|(to, _)| self.regions.get(*to) != self.regions.get(from));
+            self.far_bytes += far.map(|(_, message)| message.bytes()).sum::<u64>();
             self.in_flight.append(&mut side.outbox);
         }
     }

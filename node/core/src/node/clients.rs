@@ -168,8 +168,10 @@ impl Node {
                 Ok((topic, reservation)) => self.gather(now, about(topic, Some(reservation)), out),
                 Err(error) => respond(tag, Err(error), out),
             },
-            // TODO(grepair): gather the reports.
-            ClusterRequest::Regions(_) => respond(tag, Err(RequestError::Unsupported), out),
+            ClusterRequest::Regions(sync) => match self.regions_topic(sync) {
+                Ok(topic) => self.gather(now, about(topic, None), out),
+                Err(error) => respond(tag, Err(error), out),
+            },
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
             ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),

@@ -47,6 +47,8 @@ pub struct NodeConfig {
     pub data_dir: String,
     /// Whether files of this directory were set aside. The node then has a cluster, and must not found another one.
     pub has_set_aside: bool,
+    /// The receive window of links, if the socket buffer makes it smaller than the host wants.
+    pub small_window_bytes: Option<u32>,
     pub limits: NodeLimits,
 }
 

@@ -71,7 +71,8 @@ impl Node {
     }
 
     /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn the writes cannot
-    /// be listed, so repair runs anti-entropy on the partition.
+    /// be listed, so repair runs anti-entropy on the partition. So it does for another region, which would get the feeds
+    /// of all others, and its own writes back.
     fn note_pending_handoffs(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -79,7 +80,7 @@ impl Node {
         partition: Partition,
         after: Option<Lsn>,
     ) {
-        if let Some(after) = after {
+        if let Some(after) = after.filter(|_| !self.repairs.anti_entropy.is_in_other_set(partition, target)) {
             self.repairs.handoff.note_pending_handoff(cx.now.instant, target, partition, after);
         } else {
             let partitions = BTreeSet::from([partition]);

@@ -188,8 +188,7 @@ impl Node {
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
             NodeRequest::Usage(request) => return self.serve_usage(now.instant, Some(peer), &request, out),
-            // TODO(grepair): report the lag, and begin the sync.
-            NodeRequest::Regions(_) => PeerResponse::Refused(Refusal::Malformed),
+            NodeRequest::Regions(sync) => self.regions_report(cx, sync),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report(now.instant)

@@ -24,9 +24,10 @@ use super::work::{StepContext, Work};
 use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
 use crate::cluster::index_repair::IndexExchanges;
 use crate::cluster::{rebalancing, ring};
+use crate::coordinator::PendingHandoff;
 use crate::gc;
 use crate::repair::{
-    Handoff, HeldData, Holding, Moved, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
+    Handoff, HeldData, Holding, Moved, RegionMap, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
 };
 use crate::replica::IncomingRequest;
 
@@ -154,6 +155,7 @@ impl Node {
         let consistent = self.cluster.metadata.keyspaces().values().filter(|info| info.spec.kind.has_votes());
         held.consistent = consistent.map(|info| info.id).collect();
         held.keyspaces = held_by.keyspaces.clone();
+        held.regions = RegionMap::of(rings, me, held.partitions.keys().copied());
         self.repairs.held_by = Some(held_by);
         Some(held)
     }
@@ -175,7 +177,8 @@ impl Node {
             request.partitions().iter().copied().filter(is_shown).collect()
         };
         let walking = self.repairs.anti_entropy.walking(node);
-        let shown = Shown { shown, walking, is_purging: self.tombstone_gc.is_purging() };
+        let behind = self.repairs.anti_entropy.behind();
+        let shown = Shown { shown, walking, behind, is_purging: self.tombstone_gc.is_purging() };
         cx.work.extend(
             self.repairs.server.handle_request(cx.now.instant, from, request, shown).into_iter().map(Work::Serve),
         );
@@ -290,6 +293,9 @@ impl Node {
             }
             RepairEffect::HandedOver { partition, with } => {
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with })
+            }
+            RepairEffect::PassOn { partition, by, target } => {
+                self.on_pending_handoff(cx, PendingHandoff { target, partition, by, lsn: None });
             }
             RepairEffect::NotPulled { partition, from } => {
                 self.notify_rebalancing(cx, rebalancing::Input::NotPulled { partition, from })

@@ -3,8 +3,10 @@
 use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::client::Status;
 use shoal_protocol::cluster::Layouts;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::LayoutId;
 use shoal_protocol::peer::{PeerCall, PeerResponse};
+use shoal_protocol::region::RegionSync;
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Instant, Now};
 
@@ -13,8 +15,10 @@ use super::cluster::ClusterState;
 use super::work::{StepContext, response_work};
 use super::{ClientTag, Effect, Node, NodeConfig, Requester};
 use crate::cluster::rebalancing::Rebalancing;
+use crate::repair::RepairInput;
 use crate::report::{
     self, Audience, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
+    Topic,
 };
 
 impl Node {
@@ -56,6 +60,27 @@ impl Node {
         PeerResponse::Report(Box::new(self.report_view(now).repair_report(now)))
     }
 
+    /// Checks the region of a sync. A sync from an unknown one would succeed at once.
+    pub(super) fn regions_topic(&self, sync: Option<RegionSync>) -> Result<Topic, RequestError> {
+        let layouts = self.cluster.metadata.layouts();
+        if let Some(RegionSync { from: Some(region), .. }) = &sync
+            && layouts.iter().all(|layout| layout.members_in(region).next().is_none())
+        {
+            return Err(RequestError::BadRequest { reason: format!("no member is in the region `{region:.64}`") });
+        }
+        Ok(Topic::Regions(sync))
+    }
+
+    /// Reports on the other regions, and continues a sync if it concerns this node's region.
+    pub(super) fn regions_report(&mut self, cx: &mut StepContext<'_>, sync: Option<RegionSync>) -> PeerResponse {
+        let region = self.cluster.metadata.region();
+        let id = sync.filter(|sync| sync.from.as_deref().is_none_or(|from| from == region)).map(|sync| sync.id);
+        if let Some(id) = id {
+            self.notify_repair(cx, RepairInput::SyncRegions(id));
+        }
+        PeerResponse::Regions(self.report_view(cx.now.instant).region_links(cx.now.instant, id))
+    }
+
     /// Asks all nodes about a topic, on behalf of a client.
     pub(super) fn gather(&mut self, now: Now, request: GatherRequest<ClientTag>, out: &mut Vec<Effect>) {
         self.run_operator(now, report::Input::Gather(request), out);
@@ -93,6 +118,10 @@ impl Node {
             NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report(cx.now.instant))),
             NodeQuery::Repair => cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant))),
             NodeQuery::Indexes(keyspace) => cx.work.push_back(response_work(requester, self.indexes_report(keyspace))),
+            NodeQuery::Regions(sync) => {
+                let report = self.regions_report(cx, sync);
+                cx.work.push_back(response_work(requester, report));
+            }
             NodeQuery::Sizes => {
                 self.on_anti_entropy_request(cx, self.config.node, requester, RepairRequest::Sizes { flushes: true })
             }
@@ -167,6 +196,7 @@ fn view_of<'a>(
             weight: config.weight,
             advertise_client: &config.advertise_client,
             version: &config.version,
+            small_window_bytes: config.small_window_bytes,
             collection_warning_bytes: config.limits.collection_warning_bytes as u64,
         },
         state,

@@ -235,6 +235,7 @@ pub(super) fn config() -> NodeConfig {
         workers_count: 1,
         allocations: None,
         data_dir: String::new(),
+        small_window_bytes: None,
         has_set_aside: false,
         limits: NodeLimits::default(),
         region: String::new(),

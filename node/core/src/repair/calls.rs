@@ -67,10 +67,12 @@ impl RepairCalls {
     }
 
     /// Returns the number of peers whose roots take long, although this node has made its own cut.
-    pub(super) fn long_waits_count(&self, now: Instant) -> usize {
+    pub(super) fn long_waits_count(&self, now: Instant, is_meant: impl Fn(NodeId) -> bool) -> usize {
         let mut waits: SortedMap<NodeId, bool> = SortedMap::new();
         for call in self.open.values() {
-            if let CallPurpose::Exchange { with, side, tag: Tag::Roots } = call.purpose {
+            if let CallPurpose::Exchange { with, side, tag: Tag::Roots } = call.purpose
+                && is_meant(with.peer)
+            {
                 *waits.or_insert_with(with.peer, || true) &=
                     side == ExchangeSide::There && now.since(call.began) >= CALL_MAX;
             }

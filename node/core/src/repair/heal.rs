@@ -371,7 +371,7 @@ mod tests {
         let [from, to] = ["b", "y"].map(|name| Bytes::copy_from_slice(key(name).position()));
 
         let mut heals = Heals::default();
-        heals.hold(&HeldData { partitions: held(), keyspaces, consistent });
+        heals.hold(&HeldData { partitions: held(), keyspaces, consistent, ..HeldData::default() });
         heals.quarantined(
             PARTITION,
             Quarantine { serial: 1, spans: vec![KeySpan { from, to: Some(to) }], has_lost_rows },

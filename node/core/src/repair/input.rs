@@ -12,6 +12,7 @@ use shoal_storage::{Quarantine, RowKey, ScrubRequest, VerifyReport};
 
 use super::heal::Holding;
 use super::rate_limit::Moved;
+use super::regions::RegionMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RepairConfig {
@@ -50,6 +51,7 @@ pub struct HeldData {
     pub keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
     /// Those of the keyspaces that are consistent.
     pub consistent: BTreeSet<KeyspaceId>,
+    pub regions: RegionMap,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,8 @@ pub enum RepairInput {
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
     /// Run anti-entropy on all partitions with all their other holders soon.
     FullAntiEntropy,
+    /// Begin or continue the sync with this id. `Repair::unsynced_count` shows its progress.
+    SyncRegions(u64),
     /// This node has lost rows of these partitions, so their walks must begin again.
     LostRows(BTreeSet<Partition>),
     /// End the running exchanges and restorations, and drop what they have read.
@@ -134,6 +138,8 @@ pub enum RepairEffect {
     Equal { partition: Partition, with: NodeId },
     /// The peer has synced all rows of a partition that this node has given away.
     HandedOver { partition: Partition, with: NodeId },
+    /// Tell `by` to run anti-entropy with its neighbor `target`, because it has got writes that their region had missed.
+    PassOn { partition: Partition, by: NodeId, target: NodeId },
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
     /// growing delays.
     NotPulled { partition: Partition, from: NodeId },

@@ -68,7 +68,7 @@ impl Repair {
         }
 
         for (partition, verdict) in &exchange.verdicts {
-            if *verdict == PartitionVerdict::BackedOff {
+            if matches!(verdict, PartitionVerdict::BackedOff | PartitionVerdict::AwaitsGateway) {
                 continue;
             }
             let pair = (*partition, peer);
@@ -161,7 +161,11 @@ impl Repair {
         let source = |pair: ReplicaPair, need| OpenSource { partition: pair.0, peer: pair.1, need };
         let may_give = |pair: &ReplicaPair| self.alive.contains(&pair.1) && !self.monitor.exhausted.contains(pair);
         let need = |pair: ReplicaPair| {
-            if self.schedule.was_clean(pair.0, pair.1) { SourceNeed::Confirmation } else { SourceNeed::Transfer }
+            if self.schedule.clean_at(pair.0, pair.1).is_some() {
+                SourceNeed::Confirmation
+            } else {
+                SourceNeed::Transfer
+            }
         };
         let mut sources: Vec<_> = self.schedule.open_pulls().map(|pair| source(pair, need(pair))).collect();
 
@@ -189,7 +193,7 @@ impl Repair {
 /// Returns which of the two sides is at fault, and how; `None` if neither is.
 fn blame(failure: &WalkFailure, sides: [NodeId; 2]) -> Option<(NodeId, String)> {
     Some(match failure {
-        WalkFailure::Interrupted => return None,
+        WalkFailure::Interrupted | WalkFailure::LeftToPeer => return None,
         WalkFailure::NoResponse(side) => (sides[*side as usize], SILENT.into()),
         // The text of such an error can name data.
         WalkFailure::Refused(side, Refusal::Request(error)) => {

@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::id::Partition;
 use shoal_protocol::time::Instant;
 use shoal_storage::SizedCollection;
 
@@ -44,10 +45,11 @@ impl<T: Copy> ReportView<'_, T> {
     pub(super) fn hot_warnings(&self, now: Instant, audience: Audience) -> impl Iterator<Item = String> {
         Coordinator::hot_spots(&self.coordinators, now).into_iter().filter_map(move |hot| {
             let info = self.view.metadata.keyspace_by_id(hot.keyspace)?;
+            let any = Partition { class: info.spec.class, index: 0 };
             let subject = match &hot.key {
                 Some(key) => subject("key", &info.name, key, audience),
-                // All nodes share the work for the collection.
-                None if self.view.metadata.target()?.members().len() <= usize::from(info.spec.class.n) => return None,
+                // All nodes of its regions share the work for the collection.
+                None if self.view.rings?.target().preference(any).fallbacks.is_empty() => return None,
                 None => subject("collection", &info.name, &hot.collection, audience),
             };
             Some(format!(

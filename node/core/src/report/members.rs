@@ -133,7 +133,7 @@ impl OperatorView<'_> {
     }
 
     /// Returns the address and placement of a node, as far as this one knows them.
-    fn endpoint(&self, node: NodeId) -> NodeEndpoint {
+    pub(super) fn endpoint(&self, node: NodeId) -> NodeEndpoint {
         let role = self.role_of(node);
         let listed = role.map(|role| role.weight);
         let zone = |setting: &str| role.map_or(setting, |role| &role.zone).to_owned();

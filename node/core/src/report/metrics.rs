@@ -6,6 +6,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::Status;
 use shoal_protocol::healing::{Amount, ExchangeStatus, GcReport, RepairCause, RepairProgress, RepairReport};
 use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::region::RegionLink;
 use shoal_protocol::time::Instant;
 use shoal_storage::{DiskSpace, RowCounts, SizedCollection};
 
@@ -30,6 +31,8 @@ pub struct NodeMetrics {
     pub keyspaces: BTreeMap<KeyspaceName, RowCounts>,
     /// What each credential uses of this node, in the order of the names.
     pub tenants: Vec<CredentialUsage>,
+    /// The replication to each other region.
+    pub regions: Vec<RegionLink>,
 }
 
 impl<T: Copy> ReportView<'_, T> {
@@ -43,6 +46,7 @@ impl<T: Copy> ReportView<'_, T> {
             requests: self.coordinators.iter().map(|one| one.metrics()).sum(),
             hottest: hottest.collect(),
             tenants,
+            regions: self.region_links(now, None),
             largest: self.largest_collections().map(|(keyspace, one)| (keyspace.clone(), one.clone())).collect(),
             keyspaces: self.stores.keyspaces.iter().filter_map(|(id, counts)| Some((name(*id)?, *counts))).collect(),
         }
@@ -64,7 +68,7 @@ impl<T: Copy> ReportView<'_, T> {
         RepairReport {
             anti_entropy: exchanges.collect(),
             pending_handoffs: self.handoff.undelivered(now),
-            unsettled_count: (lingering_count + self.unconfirmed_notices_count) as u64,
+            unsettled_count: (lingering_count + self.unconfirmed_notices_count + anti_entropy.backlogs_count()) as u64,
             repaired: vec![
                 (RepairCause::ReadRepair, amount(joined.read_repair)),
                 (RepairCause::Handoff, amount(joined.handoff)),
@@ -200,7 +204,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("hints_bytes", metrics.hints_bytes),
             ("hints_oldest_s", metrics.hints_oldest_s),
             ("hints_refused", metrics.hints_refused),
-            ("pending_handoffs", metrics.pending_handoffs),
+            ("pending_handoffs", metrics.pending_handoffs + self.repair.backlogs_count() as u64),
             ("pending_handoffs_lost", metrics.pending_handoffs_lost),
             ("hinted_handoff_keys", metrics.keys),
             ("hinted_handoff_bytes", metrics.bytes),

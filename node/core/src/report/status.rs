@@ -39,7 +39,7 @@ impl<T: Copy> ReportView<'_, T> {
             serves_relaxed: self.health.serves_relaxed && self.serving().is_ok(),
             ready: self.serving().and_then(|()| self.check_ready()),
             members,
-            warnings: [self.shared_warnings(now, audience), self.warnings()].concat(),
+            warnings: [self.shared_warnings(now, audience), self.warnings(), self.region_warnings(audience)].concat(),
             metrics: self.named_metrics(now, &progress),
             tombstone_gc: self.tombstone_gc.clone(),
             under_replicated_partitions: 0,

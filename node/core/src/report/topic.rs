@@ -10,6 +10,7 @@ use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::index::{Index, IndexInfo, IndexNode};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::region::{RegionSync, RegionView};
 use shoal_protocol::repair::{RepairRequest, RepairResponse};
 use shoal_protocol::sorted::SortedMap;
 
@@ -23,6 +24,7 @@ pub(crate) enum Topic {
     Members,
     Repair,
     Sizes,
+    Regions(Option<RegionSync>),
     Key(Place, Partition),
     /// The progress of these indexes.
     Indexes(KeyspaceId, Vec<Index>),
@@ -34,6 +36,7 @@ pub(crate) enum NodeQuery {
     Members,
     Repair,
     Sizes,
+    Regions(Option<RegionSync>),
     Object(ReplicaRequest),
     Indexes(KeyspaceId),
 }
@@ -43,6 +46,7 @@ impl Topic {
         match self {
             Self::Status(_) | Self::Members => NodeQuery::Members,
             Self::Repair => NodeQuery::Repair,
+            Self::Regions(sync) => NodeQuery::Regions(sync.clone()),
             Self::Sizes => NodeQuery::Sizes,
             Self::Indexes(keyspace, _) => NodeQuery::Indexes(*keyspace),
             Self::Key(place, _) => NodeQuery::Object(respondent.request(place)),
@@ -55,6 +59,7 @@ impl From<NodeQuery> for PeerRequest {
         match query {
             NodeQuery::Members => Self::Node(NodeRequest::Members),
             NodeQuery::Repair => Self::Node(NodeRequest::Report),
+            NodeQuery::Regions(sync) => Self::Node(NodeRequest::Regions(sync)),
             NodeQuery::Sizes => Self::Repair(RepairRequest::Sizes { flushes: true }),
             NodeQuery::Indexes(keyspace) => Self::Node(NodeRequest::Indexes(keyspace)),
             NodeQuery::Object(request) => Self::Replica(request),
@@ -94,7 +99,7 @@ impl OperatorView<'_> {
                 self.known_nodes().into_keys().filter(|node| *node != status.node).map(Respondent::of).collect()
             }
             Topic::Indexes(_, indexes) if indexes.is_empty() => Vec::new(),
-            Topic::Members | Topic::Repair | Topic::Sizes | Topic::Indexes(..) => {
+            Topic::Members | Topic::Repair | Topic::Sizes | Topic::Regions(_) | Topic::Indexes(..) => {
                 self.known_nodes().into_keys().map(Respondent::of).collect()
             }
             Topic::Key(_, partition) => self.respondents_about(*partition),
@@ -142,6 +147,17 @@ impl OperatorView<'_> {
             Topic::Indexes(_, indexes) => {
                 ClientResponse::Indexes(indexes.iter().map(|index| self.index_info(index, responses)).collect())
             }
+            Topic::Regions(_) => ClientResponse::Regions(
+                nodes
+                    .map(|(node, name)| {
+                        let links = match responses.get(&Respondent::of(node)) {
+                            Some(PeerResponse::Regions(links)) => Some(links.clone()),
+                            Some(_) | None => None,
+                        };
+                        RegionView { node, name, region: self.endpoint(node).region, links }
+                    })
+                    .collect(),
+            ),
             Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(responses)))),
             Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, responses)),
         }

@@ -47,6 +47,7 @@ pub(crate) struct OwnSettings<'a> {
     pub(crate) weight: u32,
     pub(crate) advertise_client: &'a [String],
     pub(crate) version: &'a str,
+    pub(crate) small_window_bytes: Option<u32>,
     pub(crate) collection_warning_bytes: u64,
 }
 

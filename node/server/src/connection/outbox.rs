@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use prometheus_client::metrics::counter::Counter;
 use serde::Serialize;
 use shoal_core::admission::{Account, LinkQueue, Reservation};
 use shoal_protocol::codec;
@@ -72,6 +73,8 @@ struct Inner {
     state: OutboxState,
     /// Why the connection must end, until `until_dead` has returned it.
     end: Option<LinkEnd>,
+    /// Counts the queued bytes, if the other end is in another region.
+    traffic: Option<Counter>,
 }
 
 /// The memory of one connection that counts in its tenant's share.
@@ -89,6 +92,9 @@ impl Inner {
     }
 
     fn waits(&mut self, bytes: usize) {
+        if let Some(traffic) = &self.traffic {
+            traffic.inc_by(bytes.saturating_sub(self.waiting_bytes) as u64);
+        }
         self.waiting_bytes = bytes;
         if let Some(share) = &mut self.share {
             share.waiting.set(bytes);
@@ -188,6 +194,13 @@ impl Outbox {
             LinkStream::Short => self,
             LinkStream::Bulk => &self.streams.get_or_init(create)[0],
             LinkStream::Watches => &self.streams.get_or_init(create)[1],
+        }
+    }
+
+    /// Counts all bytes that are queued on this link from now on.
+    pub(crate) fn count_in(&self, traffic: &Counter) {
+        for stream in [LinkStream::Short, LinkStream::Bulk, LinkStream::Watches] {
+            self.stream(stream).inner.borrow_mut().traffic = Some(traffic.clone());
         }
     }
 

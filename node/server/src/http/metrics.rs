@@ -23,6 +23,7 @@ impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_status(&mut encoder)?;
         super::tenants::encode(&mut encoder, &self.0.tenants)?;
+        self.encode_regions(&mut encoder)?;
         self.encode_requests(&mut encoder)
     }
 }
@@ -68,6 +69,22 @@ impl NodeCollector {
             encoder
                 .encode_descriptor(name, documented_help(name).unwrap_or(name), None, MetricType::Gauge)?
                 .encode_gauge(&value)?;
+        }
+        Ok(())
+    }
+
+    fn encode_regions(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Age of the oldest write that another region has not confirmed; NaN if unknown";
+        let mut metric = encoder.encode_descriptor("region_lag_seconds", help, None, MetricType::Gauge)?;
+        for link in &self.0.regions {
+            let seconds = link.lag_ms.map_or(f64::NAN, |ms| ms as f64 / 1_000.0);
+            metric.encode_family(&[("to", link.to.as_str())])?.encode_gauge(&seconds)?;
+        }
+        let help = "Time within which each shared partition was compared with another region; NaN if one never was";
+        let mut metric = encoder.encode_descriptor("region_compared_age_seconds", help, None, MetricType::Gauge)?;
+        for link in &self.0.regions {
+            let seconds = link.compared_s.map_or(f64::NAN, |seconds| seconds as f64);
+            metric.encode_family(&[("to", link.to.as_str())])?.encode_gauge(&seconds)?;
         }
         Ok(())
     }

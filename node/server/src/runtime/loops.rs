@@ -46,6 +46,7 @@ use crate::peer::address_book::{AddressBook, Addresses};
 use crate::peer::{Dialer, PeerLinks};
 use crate::quic::endpoint::DialerSides;
 use crate::telemetry::audit::Audit;
+use crate::telemetry::region_traffic::RegionTraffic;
 use crate::telemetry::request_times::Meter;
 use crate::telemetry::tracer::Tracer;
 
@@ -56,6 +57,7 @@ pub(crate) struct Common {
     pub(crate) own: (NodeId, u64),
     pub(crate) authenticator: Authenticator,
     pub(crate) links: LinkCounts,
+    pub(crate) traffic: RegionTraffic,
     /// The loops that have responded to their last client during a stop.
     pub(crate) drained_count: AtomicUsize,
     config: ServerConfig,

@@ -150,6 +150,9 @@ impl Side {
                     self.equal.push(partition)
                 }
                 RepairEffect::Pulled { partition, .. } => self.pulled.push(partition),
+                RepairEffect::PassOn { partition, by, target } => {
+                    self.send(by.0 as usize, WalkMessage::Notice(target, partition))
+                }
                 _ => {}
             }
         }
@@ -169,6 +172,9 @@ impl Side {
 
     pub(super) fn receive(&mut self, message: WalkMessage) {
         match message {
+            WalkMessage::Notice(peer, partition) => {
+                self.tell(RepairInput::Lost { peer, partitions: [partition].into() })
+            }
             WalkMessage::Response(request_id, response) => self.tell(RepairInput::Response { request_id, response }),
             WalkMessage::Request(from, horizon, _) if horizon != self.horizon => {
                 self.respond(from, PeerResponse::Refused(Refusal::OtherEpoch));
@@ -179,7 +185,8 @@ impl Side {
                 let shown =
                     request.partitions().iter().copied().filter(|_| from.0 == self.index || !is_catching_up).collect();
                 let walking = self.repair.walking(NodeId(from.0 as u64));
-                let effects = self.server.handle_request(self.now, from, request, Shown { shown, walking, is_purging });
+                let shown = Shown { shown, walking, behind: self.repair.behind(), is_purging };
+                let effects = self.server.handle_request(self.now, from, request, shown);
                 for effect in effects {
                     self.serve(effect);
                 }

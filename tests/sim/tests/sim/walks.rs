@@ -301,3 +301,80 @@ fn hinted_handoff_does_not_send_a_wiped_node_what_it_pulls() {
         ["transfer", "anti_entropy", "hinted_handoff"].map(|cause| stage.sum(&format!("repair_keys_{cause}")));
     assert!(received[0] >= 90 && received.iter().sum::<u64>() <= 110, "{received:?}");
 }
+
+/// Returns regions of `size` replicas that have just been connected. Each has so many rows that the others lack.
+fn after_split(size: usize, counts: &[u64]) -> Replicas {
+    let mut replicas = Replicas::new(size * counts.len(), vec![partition()], WalkSettings::default(), Dice::new(0));
+    replicas.regions = (0..replicas.sides.len()).map(|side| ["eu", "us", "ap"][side / size]).collect();
+    for side in 0..replicas.sides.len() {
+        let first: u64 = counts[..side / size].iter().sum();
+        let (mut dice, keys) = (Dice::new(first), rows(first..first + counts[side / size]));
+        if !keys.is_empty() {
+            replicas.sides[side]
+                .load(keys.into_iter().map(|key| (key, value(&mut dice, Day(9), 8_000).encode())).collect());
+        }
+        replicas.hold(side, false);
+        replicas.connect(side);
+    }
+    replicas
+}
+
+#[test]
+fn a_row_enters_a_region_once_after_a_split_and_when_the_region_is_new() {
+    let far_bytes = |size: usize, counts: &[u64]| {
+        let mut replicas = after_split(size, counts);
+        replicas.run();
+        assert!((0..replicas.sides.len()).all(|side| held_count(&replicas, side, 90) == 90));
+        assert!(replicas.sides.iter().all(|side| side.repair.never_clean_count() == 0));
+        replicas.far_bytes
+    };
+    let one_copy = far_bytes(1, &[90, 0]);
+    for counts in [&[90, 0][..], &[30, 30, 30][..]] {
+        let each = far_bytes(3, counts) / (counts.len() as u64 - 1);
+        assert!(each < one_copy * 3 / 2, "{counts:?}: {each} bytes, and one copy has {one_copy}");
+    }
+}
+
+#[test]
+fn a_region_does_not_wait_for_a_gateway_that_cannot_serve() {
+    let mut replicas = after_split(2, &[9, 0]);
+    replicas.sides[2].conduct.is_catching_up = true;
+    replicas.sides[3].tell(RepairInput::Wanted { pulls: [(partition(), NodeId(0))].into() });
+    replicas.run();
+    assert_eq!(replicas.sides[3].pulled, [partition()]);
+}
+
+#[test]
+fn a_missed_write_lags_until_it_has_crossed_and_reaches_all_holders_although_the_first_cannot_serve() {
+    let mut replicas = after_split(3, &[1, 1]);
+    assert_eq!(replicas.sides[0].repair.compared_age(replicas.after(Duration::ZERO), "us"), None);
+    replicas.run();
+    let now = replicas.after(Duration::ZERO);
+    assert!(replicas.sides[0].repair.compared_age(now, "us").is_some());
+
+    replicas.sides[3].conduct.is_catching_up = true;
+    replicas.sides[0].write(&rows([2])[0], &value(&mut Dice::new(7), Day(9), 16));
+    replicas.sides[0].settle();
+    replicas.sides[0].tell(RepairInput::Lost { peer: NodeId(3), partitions: [partition()].into() });
+    assert_eq!(replicas.sides[0].repair.oldest_backlog("us"), Some(now));
+    replicas.run();
+    assert_eq!(replicas.sides[0].repair.oldest_backlog("us"), None);
+    assert_eq!([4, 5].map(|side| held_count(&replicas, side, 3)), [3, 3]);
+}
+
+#[test]
+fn a_sync_counts_no_walk_that_began_before_it() {
+    let mut replicas = after_split(2, &[1, 1]);
+    replicas.run();
+    replicas.sides[0].tell(RepairInput::FullAntiEntropy);
+    replicas.sides[0].settle();
+    replicas.sides[0].write(&rows([2])[0], &value(&mut Dice::new(7), Day(9), 16));
+    replicas.sides[0].settle();
+
+    replicas.sides[0].tell(RepairInput::SyncRegions(7));
+    let until = replicas.after(Duration::from_mins(1));
+    while replicas.sides[0].repair.unsynced_count(7, "us") > 0 {
+        assert!(replicas.step(until));
+    }
+    assert_eq!([2, 3].map(|side| held_count(&replicas, side, 3)), [3, 3]);
+}

@@ -6,6 +6,7 @@ use shoal_protocol::codec;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::repair::{CutId, PageContent, RepairRequest, RepairResponse};
+use shoal_protocol::time::Instant;
 
 use super::exchange::Exchange;
 use super::step::{ExchangeAction, ExchangeSide, PartitionVerdict, StepEnd, Tag, WalkFailure};
@@ -26,10 +27,22 @@ impl Repair {
         self.walks().map(|(partition, _)| partition).chain(planned).collect()
     }
 
-    /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
-    pub(in crate::repair) fn has_capacity(&self) -> bool {
-        self.exchanges.len() < EXCHANGES_MAX
-            || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count(self.now)
+    /// Returns whether another exchange may begin with a near peer, and with a far one; `None` if with neither. Peers that
+    /// respond late or never must not keep out the others, nor must a slow link to another region.
+    fn capacity(&self) -> Option<[bool; 2]> {
+        let has_room = |is_far: bool| {
+            let is_meant = |node: NodeId| self.regions.map.is_far(node) == is_far;
+            let count = self.exchanges.keys().filter(|node| is_meant(**node)).count();
+            count < EXCHANGES_MAX || count < EXCHANGES_MAX + self.calls.long_waits_count(self.now, is_meant)
+        };
+        let room = [has_room(false), !self.regions.map.far.is_empty() && has_room(true)];
+        room.contains(&true).then_some(room)
+    }
+
+    pub(in crate::repair) fn next_exchange_at(&self) -> Option<Instant> {
+        let room = self.capacity()?;
+        self.schedule
+            .next_at(|node| self.exchanges.contains_key(&node) || !room[usize::from(self.regions.map.is_far(node))])
     }
 
     /// Begins the exchanges that are due, and continues those that have begun.
@@ -37,8 +50,10 @@ impl Repair {
         let now = self.now;
         let is_walked = |partition| self.exchanges.values().flat_map(Exchange::walks).any(|of| of == partition);
         self.schedule.resume(now, is_walked);
-        while self.has_capacity()
-            && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
+        while let Some(room) = self.capacity()
+            && let Some((node, partitions)) = self.schedule.take(now, |node| {
+                self.exchanges.contains_key(&node) || !room[usize::from(self.regions.map.is_far(node))]
+            })
         {
             self.exchanges_count += 1;
             tracing::debug!(peer = %node, exchange = self.exchanges_count, "anti-entropy exchange started");
@@ -164,6 +179,8 @@ impl Repair {
         let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
         let id = ExchangeId { peer, number: exchange.number };
         let (verdicts, released) = (std::mem::take(&mut exchange.verdicts), std::mem::take(&mut exchange.released));
+        let behind_there: BTreeSet<Partition> =
+            verdicts.iter().filter_map(|(of, _)| exchange.behind_there.take(of)).collect();
         if exchange.is_over() {
             tracing::debug!(%peer, exchange = id.number, "anti-entropy exchange ended");
             self.exchanges.remove(&peer);
@@ -178,12 +195,14 @@ impl Repair {
             } else if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = &verdict {
                 tracing::debug!(?partition, %peer, ?failure, "anti-entropy of a partition failed");
             }
-            let is_pulled = verdict.is_pulled();
-            if self.schedule.record_verdict(self.now, id, partition, verdict) {
+            let has_failed = !verdict.is_pulled() && verdict != PartitionVerdict::AwaitsGateway;
+            if self.schedule.record_verdict(self.now, id, partition, verdict.clone()) {
                 out.push(RepairEffect::Pulled { partition, from: peer });
-            } else if !is_pulled && self.schedule.is_wanted(partition, peer) {
+            } else if has_failed && self.schedule.is_wanted(partition, peer) {
                 out.push(RepairEffect::NotPulled { partition, from: peer });
             }
+            self.advance_fetch(partition, peer, &verdict, behind_there.contains(&partition));
+            self.advance_backlog(id, partition, &verdict, out);
         }
         for (side, cut) in released {
             self.release([self.me, peer][side as usize], cut, out);
@@ -214,7 +233,7 @@ fn overhead_bytes(response: &RepairResponse) -> usize {
     codec::encode(response).len()
 }
 
-/// Most exchanges at a time. Source: docs/design/repair.md#anti-entropy.
+/// Most exchanges at a time with near peers, and with far ones. Source: docs/design/repair.md#anti-entropy.
 const EXCHANGES_MAX: usize = 2;
 /// About the names, lengths and flags in a page of rows.
 const ROWS_HEADER_BYTES: usize = 32;

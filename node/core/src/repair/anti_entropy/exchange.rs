@@ -32,6 +32,8 @@ pub(crate) struct Exchange {
     recut: BTreeSet<Partition>,
     walks: SortedMap<Partition, Walk>,
     pages_count: u64,
+    /// The partitions in which the peer was behind at some cut.
+    pub(super) behind_there: BTreeSet<Partition>,
     /// New verdicts.
     pub(crate) verdicts: Vec<(Partition, PartitionVerdict)>,
     /// Cuts that are no longer needed.
@@ -52,6 +54,8 @@ pub(crate) struct Plan {
     pub(crate) optional: BTreeSet<Partition>,
     /// Partitions that have backed off too often to do so again.
     pub(crate) overdue: BTreeSet<Partition>,
+    /// Whether the peer is in another region.
+    pub(crate) is_far: bool,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +75,8 @@ pub(crate) struct PartitionStates {
     pub(crate) keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
     /// Partitions that are being walked with another peer.
     pub(crate) busy: BTreeSet<Partition>,
+    /// Partitions that this node is fetching as the gateway of its region.
+    pub(crate) fetching: BTreeSet<Partition>,
     pub(crate) stride: Stride,
     /// See `RepairConfig`.
     pub(crate) cut_ranges_max: usize,
@@ -124,12 +130,16 @@ impl Exchange {
                 return step;
             }
             let (partition, roots) = differing.pop_front()?;
-            if states.busy.contains(&partition) || self.outdated.contains(&partition) && self.recut.insert(partition) {
+            let is_fetch = self.plan.is_far && roots[0].is_behind;
+            if states.busy.contains(&partition)
+                || self.outdated.contains(&partition) && (is_fetch || self.recut.insert(partition))
+            {
                 self.plan.todo.push(partition);
                 continue;
             }
             let only_gives = self.plan.leftovers.contains(&partition);
-            let merging = Merging { horizon: states.horizon, only_gives, is_transfer: roots[0].rows == 0 };
+            let only_takes = !only_gives && self.plan.is_far && roots.iter().any(|root| root.is_behind);
+            let merging = Merging { horizon: states.horizon, only_gives, only_takes, is_transfer: roots[0].rows == 0 };
             self.walks.insert(partition, Walk::new(partition, cut, roots[1], merging));
         }
     }
@@ -260,7 +270,8 @@ impl Exchange {
             std::mem::take(partitions).into_iter().zip(here.roots.into_iter().zip(there.roots))
         {
             let Some(partition) = partition else { continue };
-            match (self.compare(partition, ours, theirs, is_purging), self.walks.get_mut(&partition)) {
+            self.behind_there.extend(theirs.filter(|root| root.is_behind).map(|_| partition));
+            match (self.compare(partition, [ours, theirs], is_purging, states), self.walks.get_mut(&partition)) {
                 (Ok(_), Some(walk)) => walk.resume(),
                 (Ok(roots), None) => differing.push_back((partition, roots)),
                 (Err(verdict), _) => {
@@ -278,9 +289,9 @@ impl Exchange {
     fn compare(
         &self,
         partition: Partition,
-        here: Option<Root>,
-        there: Option<Root>,
+        [here, there]: [Option<Root>; 2],
         is_purging: bool,
+        states: &PartitionStates,
     ) -> Result<[Root; 2], PartitionVerdict> {
         let here = here.ok_or(PartitionVerdict::Failed(WalkFailure::Interrupted))?;
         let there = there.ok_or(PartitionVerdict::Absent)?;
@@ -291,7 +302,9 @@ impl Exchange {
             Err(PartitionVerdict::Clean)
         } else if may_wait && is_purging && self.plan.optional.contains(&partition) {
             Err(PartitionVerdict::Postponed)
-        } else if may_leave_to_peer && fills_itself(&there, &here) {
+        } else if may_wait && self.plan.is_far && here.is_behind {
+            if states.fetching.contains(&partition) { Ok([here, there]) } else { Err(PartitionVerdict::AwaitsGateway) }
+        } else if may_leave_to_peer && (fills_itself(&there, &here) || self.plan.is_far && there.is_behind) {
             Err(PartitionVerdict::Fills)
         } else if may_leave_to_peer && !self.plan.overdue.contains(&partition) && backs_off(&here, &there) {
             Err(PartitionVerdict::BackedOff)

@@ -43,6 +43,8 @@ pub(super) struct Merging {
     pub(super) is_transfer: bool,
     /// Whether this node will drop the partition. Then it merges nothing, and needs no space.
     pub(super) only_gives: bool,
+    /// Whether the peer is sent nothing; see `WalkFailure::LeftToPeer`.
+    pub(super) only_takes: bool,
 }
 
 /// The sides that have a row for a key, with the peer's object.
@@ -129,7 +131,9 @@ impl Objects {
                     traffic.redundant.add(size(&key, &theirs));
                 }
                 if let Some((_, delta)) = lacks.pop_if(|(side, _)| *side == There) {
-                    if delta.len() > PAGE_OBJECT_BYTES_MAX as usize {
+                    if self.merging.only_takes {
+                        omissions.note(There, WalkFailure::LeftToPeer);
+                    } else if delta.len() > PAGE_OBJECT_BYTES_MAX as usize {
                         omissions.has_too_large = true;
                     } else if !omissions.is_full(There) {
                         traffic.moved.add(size(&key, &delta));

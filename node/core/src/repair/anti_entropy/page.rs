@@ -14,7 +14,7 @@ use shoal_protocol::repair::KeySpan;
 use shoal_storage::{RowKey, unpack_rows};
 
 use super::objects::{FoundOn, Merging, Objects, size};
-use super::step::{ObjectTraffic, Omissions, PageId};
+use super::step::{ExchangeSide, ObjectTraffic, Omissions, PageId, WalkFailure};
 
 /// A span that must still be compared.
 #[derive(Clone, Debug)]
@@ -125,6 +125,10 @@ impl WalkPage {
                 // The replica says what is wrong with the row.
                 Ok(false) | Err(_) => differing.push((key, FoundOn::There(object))),
             }
+        }
+        if cx.merging.only_takes && !ours.is_empty() {
+            cx.omissions.note(ExchangeSide::There, WalkFailure::LeftToPeer);
+            ours.clear();
         }
         for position in ours {
             differing.push((RowKey::at(partition, position)?, FoundOn::Here));

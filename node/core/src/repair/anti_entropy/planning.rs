@@ -33,7 +33,10 @@ impl Repair {
         self.interrupt_walks(|partition| left.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken());
 
         self.states.keyspaces = held.keyspaces;
+        let new: Vec<Partition> =
+            held.regions.holders.keys().copied().filter(|of| !self.held.contains_key(of)).collect();
         self.held = held.partitions;
+        self.hold_regions(held.regions, &new);
 
         let mut exchanges = std::mem::take(&mut self.exchanges);
         for (node, exchange) in exchanges.iter_mut() {
@@ -67,6 +70,6 @@ impl Repair {
         };
         let leftovers = partitions.iter().copied().filter(is_leftover).collect();
         let (optional, overdue) = (self.schedule.take_optional(node), self.schedule.overdue(node));
-        Plan { todo: partitions, mutual, leftovers, optional, overdue }
+        Plan { todo: partitions, mutual, leftovers, optional, overdue, is_far: self.regions.map.is_far(node) }
     }
 }

@@ -134,6 +134,13 @@ impl Schedule {
         peer.failures_count = 0;
     }
 
+    /// Plans an exchange of a partition for `at` or earlier.
+    pub(crate) fn plan_by(&mut self, at: Instant, node: NodeId, partition: Partition) {
+        let peer = self.peers.or_default(&node);
+        peer.soon_at = if peer.soon.is_empty() { at } else { at.min(peer.soon_at) };
+        peer.soon.insert(partition);
+    }
+
     /// Plans an exchange of all shared partitions with every peer for now.
     pub(crate) fn hurry_all(&mut self, now: Instant) {
         for (partition, node, _) in self.clean().collect::<Vec<_>>() {
@@ -181,8 +188,13 @@ impl Schedule {
         self.wanted.iter().filter(|(_, pull)| !pull.is_done).map(|(source, _)| *source)
     }
 
-    pub(crate) fn was_clean(&self, partition: Partition, node: NodeId) -> bool {
-        self.peers.get(&node).and_then(|peer| peer.shared.get(&partition)?.at).is_some()
+    pub(crate) fn clean_at(&self, partition: Partition, node: NodeId) -> Option<Instant> {
+        self.peers.get(&node)?.shared.get(&partition)?.at
+    }
+
+    /// Returns when the last exchange with a peer began.
+    pub(crate) fn began_at(&self, node: NodeId) -> Instant {
+        self.peers.get(&node).and_then(|peer| peer.began_at).unwrap_or_default()
     }
 
     pub(crate) fn is_wanted(&self, partition: Partition, node: NodeId) -> bool {
@@ -257,7 +269,7 @@ impl Schedule {
                 }
                 false
             }
-            PartitionVerdict::CleanButTooLarge | PartitionVerdict::Postponed => false,
+            PartitionVerdict::CleanButTooLarge | PartitionVerdict::Postponed | PartitionVerdict::AwaitsGateway => false,
             PartitionVerdict::Absent if !is_wanted => {
                 // The peer will have caught up long before the next routine exchange.
                 if peer.shared.get(&partition).is_some_and(|clean| clean.at.is_none()) {

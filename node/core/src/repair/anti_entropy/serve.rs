@@ -38,6 +38,7 @@ pub struct Shown {
     /// The partitions that the requester may see.
     pub shown: BTreeSet<Partition>,
     pub walking: BTreeSet<Partition>,
+    pub behind: BTreeSet<Partition>,
     pub is_purging: bool,
 }
 
@@ -228,7 +229,7 @@ impl<T> RowServer<T> {
                 let root = roots.get(partition)?;
                 let is_walking = shown.walking.contains(partition);
                 let hash = root.hash.filter(|_| self.is_intact_since(cut, *partition));
-                Some(Root { hash, is_walking, ..*root })
+                Some(Root { hash, is_walking, is_behind: shown.behind.contains(partition), ..*root })
             };
             let roots = partitions.iter().map(root).collect();
             RepairResponse::Roots(CutRoots { cut, roots, is_purging: shown.is_purging })

@@ -65,6 +65,8 @@ pub(crate) struct ObjectTraffic {
 pub(crate) enum WalkFailure {
     /// The peer was lost, or this node has changed in a way that voids what was compared.
     Interrupted,
+    /// The walk has only pulled, because a region is behind. The peer fetches what it lacks.
+    LeftToPeer,
     NoResponse(ExchangeSide),
     Refused(ExchangeSide, Refusal),
     /// A response or an object is malformed.
@@ -90,6 +92,8 @@ pub(crate) enum PartitionVerdict {
     Fills,
     /// The peer is walking this large partition itself. A second walk would find the same differences.
     BackedOff,
+    /// The peer is far, and a neighbor is fetching the partition for this region.
+    AwaitsGateway,
     /// One side is still purging tombstones, which would look like differences.
     Postponed,
     Failed(WalkFailure),

@@ -186,6 +186,7 @@ impl EventLoop<'_> {
         if !self.is_self(hello) {
             self.admit(hello)?;
             let Member { node, boot_nonce, .. } = hello.member;
+            self.count_traffic(&hello.member, &outbox);
             self.connections.add_link(link, node, boot_nonce, outbox);
             self.learn(hello.member.clone(), Some(PeerContact::Source(source)));
         }
@@ -202,11 +203,18 @@ impl EventLoop<'_> {
         Ok(())
     }
 
+    fn count_traffic(&mut self, to: &Member, outbox: &Outbox) {
+        if !to.region.is_empty() && to.region != self.hello().member.region {
+            outbox.count_in(&self.common.traffic.counter(&to.region));
+        }
+    }
+
     /// Accepts a link that this loop has dialed. Requests can be sent once every loop has one.
     pub(super) fn peer_up(&mut self, hello: PeerHello, outbox: Rc<Outbox>) -> Result<(), RequestError> {
         // The check gathers the node, so the node hears of all links in the order in which they are counted.
         self.admit(&hello)?;
         let Member { node, boot_nonce, .. } = hello.member;
+        self.count_traffic(&hello.member, &outbox);
         self.connections.add_peer(node, boot_nonce, outbox);
         self.learn(hello.member.clone(), None);
         if self.common.links.add(node, self.node.id(), boot_nonce) {

@@ -36,6 +36,7 @@ use crate::runtime::server::{Facts, StartError, system};
 use crate::runtime::shared_node::SharedNode;
 use crate::runtime::sockets::{LoopSockets, Sockets};
 use crate::telemetry::audit::Audit;
+use crate::telemetry::region_traffic::RegionTraffic;
 use crate::telemetry::resources::ResourceCollector;
 use crate::tls::current::CurrentCertificates;
 use crate::tls::web_certificate::WebCertificates;
@@ -81,12 +82,14 @@ pub(super) fn assemble(
     let audit = Audit::new(config.access.auth, &mut measured);
     resources.request_times.register(&mut measured);
     measured.register_collector(Box::new(ResourceCollector::new(&config, Arc::clone(&renewal.current))));
+    let traffic = RegionTraffic::default();
+    measured.register_collector(Box::new(traffic.clone()));
     let http =
         HttpServer::new(http_setup(&config, local_address, measured, Arc::clone(&renewal.current))?, web.clone());
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
 
     let (clock, boot_nonce, mut effects) = (Clock::start(), entropy.next_u64(), Vec::new());
-    let settings = node_config(config.clone(), &facts, boot_nonce, has_set_aside);
+    let settings = node_config(config.clone(), &facts, boot_nonce, has_set_aside, window_bytes);
     let mut node = Node::new(settings, recovered, seed(&mut entropy), clock.now(), &mut effects)
         .map_err(|error| StartError::State { path: config.data_dir.clone(), error })?;
     if config.traces.collector.is_some() {
@@ -98,6 +101,7 @@ pub(super) fn assemble(
         own: (facts.node, boot_nonce),
         authenticator: Authenticator::new(&config.access, &identity.secrets),
         links: LinkCounts::new(node.loops_count()),
+        traffic,
         drained_count: 0.into(),
         acceptor: AcceptorLimits::new(&config.limits, window_bytes),
         dialer: sides.dialer,
@@ -134,7 +138,13 @@ fn open_network(
     Ok(LoopNetwork { endpoint, dialing, listener: TcpListener::from_std(sockets.tcp)? })
 }
 
-fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64, has_set_aside: bool) -> NodeConfig {
+fn node_config(
+    config: ServerConfig,
+    facts: &Facts,
+    boot_nonce: u64,
+    has_set_aside: bool,
+    window_bytes: u32,
+) -> NodeConfig {
     let Facts { cluster, node, local_address, .. } = *facts;
     let or = |addresses: Vec<String>, otherwise: &[String]| {
         if addresses.is_empty() { otherwise.to_vec() } else { addresses }
@@ -161,6 +171,7 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64, has_set_asi
         allocations: crate::ALLOCATIONS.get().copied(),
         data_dir: std::path::absolute(&config.data_dir).unwrap_or(config.data_dir).display().to_string(),
         has_set_aside,
+        small_window_bytes: (window_bytes < endpoint::WINDOW_BYTES_MAX).then_some(window_bytes),
         limits: config.limits.node,
         region: config.region,
     }

@@ -210,6 +210,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         workers_count: scenario.workers,
         allocations: None,
         data_dir: "data".into(),
+        small_window_bytes: None,
         has_set_aside: false,
         limits: NodeLimits {
             objects: scenario.limits,

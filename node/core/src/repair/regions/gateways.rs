@@ -1,0 +1,118 @@
+//! Gateways: one holder fetches what its region lacks of a partition, and its neighbors get it from there.
+//!
+//! Shape: a node is *behind* in a partition that is new to it, or whose holders in some region were all unreachable. Its roots
+//! say so, and far peers then send it nothing. The *gateway* is the region's first holder that is reachable and not catching up.
+//! It is behind until it has pulled from those regions. A neighbor is behind until it has then walked with the gateway.
+//! Invariants: this only orders walks, and no proof rests on it. A failure ends the wait for the node that has failed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::time::Instant;
+
+use crate::repair::Repair;
+use crate::repair::anti_entropy::step::PartitionVerdict;
+
+#[derive(Debug, Default)]
+pub(super) struct GatewayFetch {
+    since: Instant,
+    /// The far holders that were not tried yet, of the regions that were not pulled from.
+    sources: BTreeSet<NodeId>,
+    /// The far peers whose walks wait for the gateway.
+    waiting: BTreeSet<NodeId>,
+}
+
+impl Repair {
+    /// Returns the partitions for `Root::is_behind`.
+    #[must_use]
+    pub fn behind(&self) -> BTreeSet<Partition> {
+        self.regions.fetches.keys().copied().collect()
+    }
+
+    /// Notes that a peer can be reached again, and perhaps its region with it.
+    pub(in crate::repair) fn fetch_after_return(&mut self, peer: NodeId) {
+        let Some(region) = self.regions.map.far.get(&peer).cloned() else { return };
+        for partition in self.regions.map.holders.keys().copied().collect::<Vec<_>>() {
+            let holders = self.regions.map.holders_in(partition, &region);
+            let is_source = |node| self.regions.fetches.get(&partition).is_some_and(|one| one.sources.contains(&node));
+            let was_away = |node: &NodeId| *node == peer || !self.alive.contains(node) || is_source(*node);
+            if holders.contains(&peer) && holders.iter().all(was_away) {
+                self.fall_behind(partition, peer);
+            }
+        }
+    }
+
+    /// Adds a source. `review_fetch` must follow.
+    pub(super) fn fall_behind(&mut self, partition: Partition, source: NodeId) {
+        let fetch = self.regions.fetches.entry(partition).or_default();
+        fetch.since = self.now;
+        fetch.sources.insert(source);
+    }
+
+    /// Handles a verdict. `was_behind`: what the peer's root said at the first cut.
+    pub(in crate::repair) fn advance_fetch(
+        &mut self,
+        partition: Partition,
+        peer: NodeId,
+        verdict: &PartitionVerdict,
+        was_behind: bool,
+    ) {
+        if *verdict == PartitionVerdict::AwaitsGateway {
+            self.regions.fetches.entry(partition).or_default().waiting.insert(peer);
+            return self.review_fetch(partition);
+        }
+
+        let (gateway, far) = (self.gateway(partition), &self.regions.map.far);
+        let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
+        let is_late_enough = self.schedule.began_at(peer) >= fetch.since + GRACE;
+        if peer == gateway && !was_behind && is_late_enough && *verdict != PartitionVerdict::BackedOff {
+            fetch.sources.clear();
+        } else if verdict.is_pulled() {
+            fetch.sources.retain(|node| far.get(node) != far.get(&peer));
+        } else {
+            fetch.sources.remove(&peer);
+        }
+        self.review_fetch(partition);
+    }
+
+    /// Ends a fetch without sources. Lets waiting walks begin, or plans the next walk with the gateway.
+    pub(super) fn review_fetch(&mut self, partition: Partition) {
+        let (now, gateway, map) = (self.now, self.gateway(partition), &self.regions.map);
+        let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
+        let holds = |node: NodeId| map.holders_of(partition).any(|holder| holder == node);
+        fetch.sources.retain(|node| map.is_far(*node) && self.alive.contains(node) && holds(*node) && holds(self.me));
+
+        let is_done = fetch.sources.is_empty();
+        if is_done || gateway == self.me {
+            for peer in std::mem::take(&mut fetch.waiting) {
+                self.schedule.hurry(now, peer, [partition]);
+            }
+        } else if !fetch.waiting.is_empty() {
+            // Each walk needs a cut, so they become rarer during a long transfer.
+            self.schedule.plan_by(now + (now.since(fetch.since) / 8).clamp(GRACE, POLL_MAX), gateway, partition);
+        }
+
+        self.states.fetching.remove(&partition);
+        if is_done {
+            self.regions.fetches.remove(&partition);
+        } else if gateway == self.me {
+            self.states.fetching.insert(partition);
+        }
+    }
+
+    fn gateway(&self, partition: Partition) -> NodeId {
+        let serves =
+            |node: &NodeId| (*node == self.me || self.alive.contains(node)) && !self.heals.replaced.contains(node);
+        self.regions
+            .map
+            .holders_of(partition)
+            .find(|node| !self.regions.map.is_far(*node) && serves(node))
+            .unwrap_or(self.me)
+    }
+}
+
+/// Guess: within this time the gateway has noticed the same return or layout as its neighbor.
+const GRACE: Duration = Duration::from_secs(5);
+/// Longest time between two walks with a gateway that is behind.
+const POLL_MAX: Duration = Duration::from_secs(30);
