@@ -91,7 +91,8 @@ impl Replicas {
 
     /// Tells a side that it holds all partitions, or that it has given them away.
     pub fn hold(&mut self, index: usize, is_leftover: bool) {
-        let holding = Holding { others: self.others(index).collect(), heal_count: 1, is_leftover };
+        let holding =
+            Holding { others: self.others(index).collect(), heal_count: 1, is_leftover, ..Holding::default() };
         let partitions = self.partitions.iter().map(|partition| (*partition, holding.clone())).collect();
         let mut regions = RegionMap::default();
         for (node, region) in (0..).map(NodeId).zip(&self.regions) {

@@ -136,19 +136,14 @@ impl Node {
         let mut held = HeldData::default();
         for partition in &held_by.leftovers {
             let others: BTreeSet<NodeId> = rings.owners(*partition).into_iter().collect();
-            held.partitions.insert(*partition, Holding { heal_count: others.len(), others, is_leftover: true });
+            held.partitions.insert(
+                *partition,
+                Holding { heal_count: others.len(), others, is_leftover: true, ..Holding::default() },
+            );
         }
         for class in held_by.keyspaces.keys() {
-            for partition in ring::partitions(*class) {
-                let owners = rings.owners(partition);
-                if !owners.contains(&me) {
-                    continue;
-                }
-                let others: BTreeSet<NodeId> = owners.into_iter().filter(|node| *node != me).collect();
-                // During rebalancing it is not certain which holders are complete, so all of them are asked.
-                let few = rings.target().numbers(*class).pulls_of_others();
-                let heal_count = if rings.older().is_empty() { few } else { others.len() };
-                held.partitions.insert(partition, Holding { others, heal_count, is_leftover: false });
+            for partition in ring::partitions(*class).filter(|partition| rings.is_owner(me, *partition)) {
+                held.partitions.insert(partition, Holding::of(rings, me, partition));
             }
         }
 

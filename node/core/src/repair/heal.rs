@@ -20,6 +20,7 @@ use shoal_storage::{KeySpan, Quarantine, RowKey};
 
 use super::HeldData;
 use super::range_heal::RangeHeal;
+use crate::cluster::ring::Rings;
 
 /// The damaged rows that are being restored.
 #[derive(Debug, Default)]
@@ -99,7 +100,7 @@ impl<T> Sources<T> {
     fn next(&mut self, now: Instant, holding: &Holding, is_alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let is_asked =
             |node| self.requested.contains(node) || self.refused.contains(node) || self.responses.contains_key(node);
-        let to = holding.others.iter().find(|node| is_alive(**node) && !is_asked(*node)).copied();
+        let to = holding.others.difference(&holding.unasked).find(|node| is_alive(**node) && !is_asked(*node)).copied();
         self.requested.extend(to);
         if self.requested.is_empty() {
             // Nodes that refused or were away may respond later.
@@ -114,10 +115,32 @@ impl<T> Sources<T> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
     pub others: BTreeSet<NodeId>,
+    /// Those of the others that are not asked for damaged rows, because their region may lack this one's writes.
+    pub unasked: BTreeSet<NodeId>,
     /// How many of the others must be asked so that one of them has every acknowledged write.
     pub heal_count: usize,
     /// Whether this node has given the partition away. The others then do not compare it with this node.
     pub is_leftover: bool,
+}
+
+impl Holding {
+    /// Returns the other holders of a partition that `me` owns.
+    pub(crate) fn of(rings: &Rings, me: NodeId, partition: Partition) -> Self {
+        let others: BTreeSet<NodeId> = rings.each_owner(partition).filter(|node| *node != me).collect();
+        let (target, region) = (rings.target(), rings.region_of(me));
+        // The own replica set has all that this node has acknowledged, unless it has no other copy or is being filled.
+        let suffices = rings.iter().all(|ring| {
+            ring.regions(partition.class).eq(target.regions(partition.class))
+                && ring.own_set(partition, region).numbers.n > 1
+        });
+        let is_unasked = |node: &NodeId| suffices && !partition.class.is_spread && rings.region_of(*node) != region;
+        let unasked: BTreeSet<NodeId> = others.iter().copied().filter(is_unasked).collect();
+
+        // During rebalancing it is not certain which holders are complete, so all of them are asked.
+        let few = target.own_set(partition, region).numbers.pulls_of_others();
+        let heal_count = if suffices && rings.older().is_empty() { few } else { others.len() - unasked.len() };
+        Self { others, unasked, heal_count, is_leftover: false }
+    }
 }
 
 /// The next step of a job.
@@ -328,8 +351,26 @@ mod tests {
     fn held() -> BTreeMap<Partition, Holding> {
         BTreeMap::from([(
             PARTITION,
-            Holding { others: [NodeId(2), NodeId(3)].into(), heal_count: 2, is_leftover: false },
+            Holding { others: [NodeId(2), NodeId(3)].into(), heal_count: 2, ..Holding::default() },
         )])
+    }
+
+    #[test]
+    fn a_row_is_healed_within_its_region_unless_that_has_no_other_copy() {
+        use crate::cluster::ring::{Intent, Layout, NodeRole};
+
+        let role =
+            |(node, region): (u64, &str)| (NodeId(node), NodeRole { region: region.into(), ..NodeRole::active("z") });
+        let intent = Intent::first((0..).zip(["ap", "eu", "eu", "eu"]).map(role).collect());
+        let rings = Rings::new(&[Layout::new(intent, BTreeMap::new())], None).unwrap();
+        let asked = |me| {
+            let holding =
+                Holding::of(&rings, NodeId(me), Partition { class: ReplicationClass::new(3, 0, 0), index: 0 });
+            let mut sources = Sources::<()>::new();
+            let nodes = std::iter::from_fn(|| sources.next(Instant(0), &holding, |_| true));
+            (nodes.map(|node| node.0).collect::<Vec<_>>(), holding.heal_count)
+        };
+        assert_eq!([asked(1), asked(0)], [(vec![2, 3], 2), (vec![1, 2, 3], 3)]);
     }
 
     #[test]

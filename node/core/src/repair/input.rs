@@ -138,7 +138,7 @@ pub enum RepairEffect {
     Equal { partition: Partition, with: NodeId },
     /// The peer has synced all rows of a partition that this node has given away.
     HandedOver { partition: Partition, with: NodeId },
-    /// Tell `by` to run anti-entropy with its neighbor `target`, because it has got writes that their region had missed.
+    /// Tell `by` to run anti-entropy with its neighbor `target`, which has got writes that their region had missed.
     PassOn { partition: Partition, by: NodeId, target: NodeId },
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
     /// growing delays.

@@ -56,6 +56,8 @@ pub(crate) struct Plan {
     pub(crate) overdue: BTreeSet<Partition>,
     /// Whether the peer is in another region.
     pub(crate) is_far: bool,
+    /// Partitions of which that region has missed writes. It may not know that, and would then not fetch them.
+    pub(crate) backlogs: BTreeSet<Partition>,
 }
 
 #[derive(Debug, Default)]
@@ -298,13 +300,14 @@ impl Exchange {
 
         let may_wait = !self.walks.contains_key(&partition);
         let may_leave_to_peer = may_wait && self.plan.mutual.contains(&partition);
+        let is_filling = fills_itself(&there, &here) && !self.plan.backlogs.contains(&partition);
         if here.hash.is_some() && here.hash == there.hash {
             Err(PartitionVerdict::Clean)
         } else if may_wait && is_purging && self.plan.optional.contains(&partition) {
             Err(PartitionVerdict::Postponed)
         } else if may_wait && self.plan.is_far && here.is_behind {
             if states.fetching.contains(&partition) { Ok([here, there]) } else { Err(PartitionVerdict::AwaitsGateway) }
-        } else if may_leave_to_peer && (fills_itself(&there, &here) || self.plan.is_far && there.is_behind) {
+        } else if may_leave_to_peer && (is_filling || self.plan.is_far && there.is_behind) {
             Err(PartitionVerdict::Fills)
         } else if may_leave_to_peer && !self.plan.overdue.contains(&partition) && backs_off(&here, &there) {
             Err(PartitionVerdict::BackedOff)

@@ -70,6 +70,14 @@ impl Repair {
         };
         let leftovers = partitions.iter().copied().filter(is_leftover).collect();
         let (optional, overdue) = (self.schedule.take_optional(node), self.schedule.overdue(node));
-        Plan { todo: partitions, mutual, leftovers, optional, overdue, is_far: self.regions.map.is_far(node) }
+        Plan {
+            todo: partitions,
+            mutual,
+            leftovers,
+            optional,
+            overdue,
+            is_far: self.regions.map.is_far(node),
+            backlogs: self.backlogs_of(node),
+        }
     }
 }

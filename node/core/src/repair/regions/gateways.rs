@@ -3,7 +3,7 @@
 //! Shape: a node is *behind* in a partition that is new to it, or whose holders in some region were all unreachable. Its roots
 //! say so, and far peers then send it nothing. The *gateway* is the region's first holder that is reachable and not catching up.
 //! It is behind until it has pulled from those regions. A neighbor is behind until it has then walked with the gateway.
-//! Invariants: this only orders walks, and no proof rests on it. A failure ends the wait for the node that has failed.
+//! Invariants: this only orders walks, and no proof rests on it. No wait goes on for a node that keeps failing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::repair::anti_entropy::step::PartitionVerdict;
 #[derive(Debug, Default)]
 pub(super) struct GatewayFetch {
     since: Instant,
-    /// The far holders that were not tried yet, of the regions that were not pulled from.
+    /// The far holders that are not given up, of the regions that were not pulled from.
     sources: BTreeSet<NodeId>,
     /// The far peers whose walks wait for the gateway.
     waiting: BTreeSet<NodeId>,
@@ -70,7 +70,7 @@ impl Repair {
             fetch.sources.clear();
         } else if verdict.is_pulled() {
             fetch.sources.retain(|node| far.get(node) != far.get(&peer));
-        } else {
+        } else if !matches!(verdict, PartitionVerdict::Failed(_)) || self.now >= fetch.since + RETRIES_FOR {
             fetch.sources.remove(&peer);
         }
         self.review_fetch(partition);
@@ -114,5 +114,7 @@ impl Repair {
 
 /// Guess: within this time the gateway has noticed the same return or layout as its neighbor.
 const GRACE: Duration = Duration::from_secs(5);
+/// For this long a source that fails is tried again. It refuses for up to a minute while it delivers pending handoffs.
+const RETRIES_FOR: Duration = Duration::from_secs(90);
 /// Longest time between two walks with a gateway that is behind.
 const POLL_MAX: Duration = Duration::from_secs(30);

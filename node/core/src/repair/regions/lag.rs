@@ -1,9 +1,10 @@
 //! The writes that another region has not confirmed, and the proof that it has all earlier ones.
 //!
-//! Shape: a pending handoff to a far holder becomes a *backlog* of its region. One walk delivers it to any holder there, which
-//! is then told to walk with its neighbors. A sync needs a walk with each far holder.
+//! Shape: a pending handoff to a far holder becomes a *backlog* of its region. One walk delivers it to any holder there, whose
+//! neighbors are then told to walk with it. A sync needs a walk with each far holder.
 //! Invariant: only an exchange that began after a backlog's last write ends it, and only one after a sync counts for that.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, Partition};
@@ -86,6 +87,11 @@ impl Repair {
             after;
     }
 
+    /// Returns the partitions in which the region of a peer has a backlog.
+    pub(in crate::repair) fn backlogs_of(&self, peer: NodeId) -> BTreeSet<Partition> {
+        self.regions.backlogs.keys().filter(|(_, region)| self.is_in(peer, region)).map(|(of, _)| *of).collect()
+    }
+
     pub(super) fn plan_backlog(&mut self, partition: Partition, region: &str) {
         if let Some(&peer) = self.reachable_in(partition, region).first() {
             self.schedule.suspect(self.now, peer, [partition]);
@@ -115,7 +121,7 @@ impl Repair {
                 self.regions.backlogs.remove(&key);
             }
             let neighbors = self.regions.map.holders_in(partition, region).into_iter().filter(|node| *node != peer);
-            out.extend(neighbors.map(|target| RepairEffect::PassOn { partition, by: peer, target }));
+            out.extend(neighbors.map(|by| RepairEffect::PassOn { partition, by, target: peer }));
         } else if matches!(
             verdict,
             PartitionVerdict::Absent | PartitionVerdict::Failed(_) | PartitionVerdict::OnlyPulled(_)
