@@ -231,7 +231,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
             },
             ..NodeLimits::default()
         },
-        region: String::new(),
+        region: scenario.region_of(index).to_owned(),
     }
 }
 
