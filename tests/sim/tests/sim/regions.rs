@@ -1,6 +1,7 @@
 //! Clusters in several regions: a script for each rule. The random histories are in `histories`.
 
 mod promises;
+mod repair;
 
 use shoal_storage::rules::Rule;
 
