@@ -20,6 +20,7 @@ mod metrics;
 mod relaying;
 mod tasks;
 mod timers;
+mod unconfirmed;
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -24,9 +24,10 @@ use super::work::{StepContext, Work};
 use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
 use crate::cluster::index_repair::IndexExchanges;
 use crate::cluster::{rebalancing, ring};
+use crate::coordinator::PendingHandoff;
 use crate::gc;
 use crate::repair::{
-    Handoff, HeldData, Holding, Moved, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
+    Handoff, HeldData, Holding, Moved, RegionMap, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
 };
 use crate::replica::IncomingRequest;
 
@@ -135,25 +136,21 @@ impl Node {
         let mut held = HeldData::default();
         for partition in &held_by.leftovers {
             let others: BTreeSet<NodeId> = rings.owners(*partition).into_iter().collect();
-            held.partitions.insert(*partition, Holding { heal_count: others.len(), others, is_leftover: true });
+            held.partitions.insert(
+                *partition,
+                Holding { heal_count: others.len(), others, is_leftover: true, ..Holding::default() },
+            );
         }
         for class in held_by.keyspaces.keys() {
-            for partition in ring::partitions(*class) {
-                let owners = rings.owners(partition);
-                if !owners.contains(&me) {
-                    continue;
-                }
-                let others: BTreeSet<NodeId> = owners.into_iter().filter(|node| *node != me).collect();
-                // During rebalancing it is not certain which holders are complete, so all of them are asked.
-                let few = rings.target().numbers(*class).pulls_of_others();
-                let heal_count = if rings.older().is_empty() { few } else { others.len() };
-                held.partitions.insert(partition, Holding { others, heal_count, is_leftover: false });
+            for partition in ring::partitions(*class).filter(|partition| rings.is_owner(me, *partition)) {
+                held.partitions.insert(partition, Holding::of(rings, me, partition));
             }
         }
 
         let consistent = self.cluster.metadata.keyspaces().values().filter(|info| info.spec.kind.has_votes());
         held.consistent = consistent.map(|info| info.id).collect();
         held.keyspaces = held_by.keyspaces.clone();
+        held.regions = RegionMap::of(rings, me, held.partitions.keys().copied());
         self.repairs.held_by = Some(held_by);
         Some(held)
     }
@@ -175,7 +172,8 @@ impl Node {
             request.partitions().iter().copied().filter(is_shown).collect()
         };
         let walking = self.repairs.anti_entropy.walking(node);
-        let shown = Shown { shown, walking, is_purging: self.tombstone_gc.is_purging() };
+        let behind = self.repairs.anti_entropy.behind();
+        let shown = Shown { shown, walking, behind, is_purging: self.tombstone_gc.is_purging() };
         cx.work.extend(
             self.repairs.server.handle_request(cx.now.instant, from, request, shown).into_iter().map(Work::Serve),
         );
@@ -290,6 +288,9 @@ impl Node {
             }
             RepairEffect::HandedOver { partition, with } => {
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with })
+            }
+            RepairEffect::PassOn { partition, by, target } => {
+                self.on_pending_handoff(cx, PendingHandoff { target, partition, by, lsn: None });
             }
             RepairEffect::NotPulled { partition, from } => {
                 self.notify_rebalancing(cx, rebalancing::Input::NotPulled { partition, from })

@@ -2,6 +2,7 @@
 
 mod levels;
 mod promises;
+mod repair;
 
 mod moves;
 
