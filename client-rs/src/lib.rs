@@ -59,7 +59,7 @@ pub use shoal_protocol::object::{
 pub use shoal_protocol::policy::{GroupId, Policy, PolicyFile, UserId};
 pub use shoal_protocol::query::{Aggregate, AggregateFunction, FieldPath, Term};
 pub use shoal_protocol::quota::{QuotaInfo, QuotaScope};
-pub use shoal_protocol::region::{Area, Level};
+pub use shoal_protocol::region::{Area, Level, RegionLink, RegionSync, RegionView};
 
 #[cfg(feature = "quic")]
 pub use client::signing;

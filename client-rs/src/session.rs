@@ -22,6 +22,7 @@ use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode, SessionGrant, Write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{self, Mint, Object, Operation, Path, Totals};
+use shoal_protocol::region::Level;
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Hlc, Now, WallTime};
 
@@ -84,6 +85,8 @@ pub struct Intent<'a> {
     pub w: Option<u8>,
     /// Quorum mode; `None` for the keyspace's setting.
     pub quorum: Option<QuorumMode>,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    pub level: Option<Level>,
 }
 
 /// An operation with fixed bytes. It counts once, however often and to whichever nodes it is sent.
@@ -105,6 +108,9 @@ pub struct BoundOperation {
     pub quorum: Option<QuorumMode>,
     /// As in `Write`.
     pub has_read: bool,
+    /// The regions that need a quorum; `None` for the keyspace's setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<Level>,
 }
 
 impl BoundOperation {
@@ -127,7 +133,7 @@ impl BoundOperation {
             is_restore: false,
             must_win: false,
             has_read: self.has_read,
-            level: None,
+            level: self.level,
         }
     }
 }
@@ -239,7 +245,7 @@ impl Session {
     /// # Errors
     /// See `BindError`. No dot was used.
     pub fn bind_at(&mut self, wall: WallTime, hlc: Hlc, intent: &Intent<'_>) -> Result<BoundOperation, BindError> {
-        let Intent { place, spec, operation, observed, w, quorum } = *intent;
+        let Intent { place, spec, operation, observed, w, quorum, level } = *intent;
         if self.is_over(wall) {
             return Err(BindError::SessionOver);
         }
@@ -274,7 +280,7 @@ impl Session {
         let has_read = matches!(operation, Operation::Patch(_)) && !contexts.is_empty();
         let place = place.clone();
         let delta = delta.encode();
-        Ok(BoundOperation { grant: self.grant, place, dot, delta, contexts, w, quorum, has_read })
+        Ok(BoundOperation { grant: self.grant, place, dot, delta, contexts, w, quorum, has_read, level })
     }
 
     /// Closes a bound operation, and returns the verdict to report. An operation that was already closed is

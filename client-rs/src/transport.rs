@@ -8,6 +8,7 @@ mod clock;
 mod connection;
 mod dial;
 mod pool;
+mod regions;
 mod routes;
 mod tokens;
 
@@ -17,6 +18,7 @@ pub(crate) use clock::{Clock, wall};
 pub(crate) use connection::Connection;
 pub(crate) use dial::{Dial, DialError, Dialing, NetworkPath, Stream};
 pub(crate) use pool::{Greeting, Pool, Target};
+pub(crate) use regions::RegionOrder;
 pub(crate) use routes::{Candidates, RouteTable};
 pub(crate) use tokens::{Fetching, TokenSource, Tokens};
 

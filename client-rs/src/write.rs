@@ -41,7 +41,7 @@ pub fn operate(intent: &Intent<'_>) -> Operate {
         context: intent.observed.contexts.first().cloned(),
         w: intent.w,
         quorum: intent.quorum,
-        level: None,
+        level: intent.level,
     }
 }
 

@@ -14,6 +14,7 @@ use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
 use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
 use shoal_protocol::quota::{QuotaInfo, QuotaRequest, QuotaScope};
+use shoal_protocol::region::{Area, RegionSync, RegionView};
 use shoal_protocol::time::WallTime;
 
 use super::engine::{Call, Engine};
@@ -29,12 +30,21 @@ impl Client {
     /// # Errors
     /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node responded.
     pub async fn create_keyspace(&self, name: &str, spec: KeyspaceSpec) -> Result<KeyspaceInfo, Error> {
-        let name = KeyspaceName::new(name)?;
-        self.administer(
-            ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: None }),
-            Repeat::CountsAgain,
-        )
-        .await
+        self.create_keyspace_in(name, spec, None::<Area>).await
+    }
+
+    /// Creates a keyspace in some regions, as with `Area::new("shop", ["eu", "us"])`. `None` is the default area.
+    ///
+    /// # Errors
+    /// As for [`Client::create_keyspace`].
+    pub async fn create_keyspace_in(
+        &self,
+        name: &str,
+        spec: KeyspaceSpec,
+        area: impl Into<Option<Area>>,
+    ) -> Result<KeyspaceInfo, Error> {
+        let request = KeyspaceRequest::Create { name: KeyspaceName::new(name)?, spec, area: area.into() };
+        self.administer(ClientRequest::Keyspace(request), Repeat::CountsAgain).await
     }
 
     /// Returns the current settings of a keyspace.
@@ -129,6 +139,16 @@ impl Client {
     pub async fn repair(&self) -> Result<Vec<RepairView>, Error> {
         let response = self.engine.ask_cluster(ClusterRequest::Repair).await?;
         if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(not_a("report on repair")) }
+    }
+
+    /// Returns each node's round trips and lag to the other regions. A node that cannot be reached is listed without links.
+    /// To wait until all earlier writes have crossed, repeat the call with one `sync` until every `unsynced_count` is 0.
+    ///
+    /// # Errors
+    /// `forbidden` without `read:*`, or with `sync` without `admin:*`; or no node responded.
+    pub async fn regions(&self, sync: Option<RegionSync>) -> Result<Vec<RegionView>, Error> {
+        let response = self.engine.ask_cluster(ClusterRequest::Regions(sync)).await?;
+        if let ClientResponse::Regions(views) = response { Ok(views) } else { Err(not_a("report on regions")) }
     }
 
     /// Replaces the rate limit of anti-entropy and transfers on all nodes; the default value returns to their settings.
@@ -351,6 +371,7 @@ impl Engine {
         }
         let request = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
         let info = Arc::new(keyspace(self.cluster_request(request, Repeat::Reads).await?)?);
+        Box::pin(self.choose_region(&info)).await?;
         locked(&self.keyspaces).insert(name.clone(), Arc::clone(&info));
         Ok(info)
     }

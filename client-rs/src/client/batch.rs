@@ -112,19 +112,27 @@ impl Batch {
                 break;
             }
         }
+        for (Item { key, .. }, verdict) in
+            self.items.iter().zip(&verdicts).filter(|(item, _)| item.key.info.area.is_some())
+        {
+            self.client.engine.refresh_routes(key.info.spec.class);
+            if let Some(Ok(BatchResponse::Written(written))) = verdict {
+                key.note_own_write(written);
+            }
+        }
         Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(|| Err(missing.clone()))).collect())
     }
 
     /// Returns the positions of the items of each round. A write that reads its key comes a round after the earlier writes of
     /// that key, once there is a patch, a whole write or an edit of a field among them. A patch that reads its key may be repeated at the end of
-    /// its round, so no later write of the key joins it.
+    /// its round, so no later write of the key joins it. Each area has its own rounds, because other nodes serve it.
     fn rounds(&self) -> Vec<Vec<usize>> {
-        let mut rounds: Vec<Vec<usize>> = vec![Vec::new()];
+        let mut rounds = BTreeMap::<(usize, u8), Vec<usize>>::new();
         // For each written key: its latest round, whether it has a patch there, and whether that round is closed.
         let mut latest = BTreeMap::<&Place, (usize, bool, bool)>::new();
         for (at, Item { key, operation, observed }) in self.items.iter().enumerate() {
             let Some(operation) = operation else {
-                rounds[0].push(at);
+                rounds.entry((0, key.info.spec.class.area)).or_default().push(at);
                 continue;
             };
             let is_patch = matches!(operation, Operation::Patch(_));
@@ -136,12 +144,9 @@ impl Batch {
                 None => (0, is_patch),
             };
             latest.insert(&key.place, (round, has_patch || operation.edits_field(), is_patch && observed.is_none()));
-            if round == rounds.len() {
-                rounds.push(Vec::new());
-            }
-            rounds[round].push(at);
+            rounds.entry((round, key.info.spec.class.area)).or_default().push(at);
         }
-        rounds
+        rounds.into_values().collect()
     }
 
     async fn send_round(&mut self, round: &[usize], verdicts: &mut Verdicts) -> Result<(), Error> {
@@ -202,8 +207,9 @@ impl Batch {
         let deadline = self.client.engine.deadline(self.deadline);
         let session = self.client.engine.session(deadline).await?;
         let gets = some.iter().map(|at| {
-            let Key { place, options, .. } = &self.items[*at].key;
-            BatchItem::Get(Get { place: place.clone(), r: options.r, min_ctx: options.min_ctx.clone(), level: None })
+            let key = &self.items[*at].key;
+            let min_ctx = key.options.min_ctx.clone().or_else(|| key.with_own_write(None));
+            BatchItem::Get(Get { place: key.place.clone(), r: key.options.r, min_ctx, level: key.options.level })
         });
         let gets = gets.collect();
         let responses = self.send_request(&session, gets, Repeat::Reads, deadline).await.response;
@@ -218,7 +224,7 @@ impl Batch {
 
             let item = &mut self.items[*at];
             let clock = &self.client.engine.clock;
-            let snapshot = response.and_then(|response| {
+            let snapshot = response.inspect_err(|error| item.key.note_failed_read(error)).and_then(|response| {
                 let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
                 let read = read(&session, clock, &item.key, got)?;
                 let snapshot = Snapshot::new(item.key.clone(), read, clock.now().wall);
@@ -396,14 +402,7 @@ impl Item {
     }
 
     fn intent(&self) -> Option<Intent<'_>> {
-        Some(Intent {
-            place: &self.key.place,
-            spec: &self.key.info.spec,
-            operation: self.operation.as_ref()?,
-            observed: self.observed.as_ref()?,
-            w: self.key.options.w,
-            quorum: self.key.options.quorum,
-        })
+        Some(self.key.intent(self.operation.as_ref()?, self.observed.as_ref()?))
     }
 }
 

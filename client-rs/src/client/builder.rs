@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+use shoal_protocol::region::Level;
 
 use super::Client;
 use super::engine::{Engine, Settings};
@@ -16,7 +17,7 @@ use crate::error::Error;
 use crate::quic::QuicDial;
 use crate::retry::RetryBudget;
 use crate::session::StoredSession;
-use crate::transport::{Clock, Dial, Fetching, Greeting, Pool, RouteTable, TokenSource, Tokens};
+use crate::transport::{Clock, Dial, Fetching, Greeting, Pool, RegionOrder, RouteTable, TokenSource, Tokens};
 use crate::url::ClusterUrl;
 
 /// Settings of a client; `Client::builder()` creates them.
@@ -29,6 +30,8 @@ pub struct Builder {
     restoring: bool,
     unrouted: bool,
     software: String,
+    regions: RegionOrder,
+    level: Option<Level>,
 }
 
 impl Default for Builder {
@@ -40,6 +43,8 @@ impl Default for Builder {
             sessionless: false,
             restoring: false,
             unrouted: false,
+            regions: RegionOrder::default(),
+            level: None,
             software: concat!("shoal-client/", env!("CARGO_PKG_VERSION")).into(),
         }
     }
@@ -108,6 +113,28 @@ impl Builder {
         Self { unrouted: true, ..self }
     }
 
+    /// Uses this region instead of the nearest one, for the keyspaces that are stored in it. If the cluster has no such region, the
+    /// client logs a warning; without failover, `Client::keyspace` fails with `config`. It has no effect with `unrouted`.
+    #[must_use]
+    pub fn region(mut self, name: impl Into<String>) -> Self {
+        self.regions.preferred = Some(name.into());
+        self
+    }
+
+    /// Sets whether the client moves to another region when all replicas of a key in its own have failed; by default it does.
+    /// After a move, reads at `Level::Local` can miss recent writes of other clients.
+    #[must_use]
+    pub fn failover(mut self, is_allowed: bool) -> Self {
+        self.regions.is_fixed = !is_allowed;
+        self
+    }
+
+    /// Sets the level of all reads, writes and scans that name none, instead of that of their keyspace.
+    #[must_use]
+    pub fn level(self, level: Level) -> Self {
+        Self { level: Some(level), ..self }
+    }
+
     /// Sets the program's name in the logs of the nodes.
     #[must_use]
     pub fn software(self, name_and_version: impl Into<String>) -> Self {
@@ -148,6 +175,7 @@ impl Builder {
                 sessionless: self.sessionless,
                 restoring: self.restoring,
                 unrouted: self.unrouted,
+                level: self.level,
             },
             pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone()),
             clock,
@@ -155,11 +183,13 @@ impl Builder {
             rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),
             routes: RouteTable::new(&addresses),
+            own_writes: Mutex::default(),
             keyspaces: Mutex::default(),
             session: Mutex::new(self.session.map(|stored| Arc::new(SharedSession::new(stored.resume())))),
             counter_queues: CounterQueues::default(),
             renewing: tokio::sync::Mutex::default(),
         };
+        *engine.pool.regions() = self.regions;
         engine.reach().await?;
         Ok(Client { engine: Arc::new(engine) })
     }

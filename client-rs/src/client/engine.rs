@@ -16,9 +16,11 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SessionGrant};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, ReplicationClass};
+use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
 use tokio::time::{sleep_until, timeout_at};
 
+use super::own_writes::OwnWrites;
 use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
@@ -39,6 +41,7 @@ pub(crate) struct Engine {
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
     pub(super) slots: SequenceSlots,
+    pub(super) own_writes: Mutex<OwnWrites>,
     /// Held while a new session is requested.
     pub(super) renewing: tokio::sync::Mutex<()>,
 }
@@ -57,6 +60,14 @@ pub(super) struct Settings {
     pub(super) restoring: bool,
     /// Whether only the configured nodes are used.
     pub(super) unrouted: bool,
+    pub(super) level: Option<Level>,
+}
+
+impl Settings {
+    /// Returns the level of requests that name none. A consistent keyspace has no levels.
+    pub(super) fn level_in(&self, info: &KeyspaceInfo) -> Option<Level> {
+        self.level.filter(|_| !info.spec.kind.has_versions())
+    }
 }
 
 /// One request with its conditions.
@@ -115,7 +126,7 @@ impl Engine {
         let deadline = self.deadline(None);
         let session = self.session(deadline).await?;
         let grant = session.grant();
-        let candidates = self.routes.candidates(None);
+        let candidates = self.any_nodes();
         let attempts = self.attempts(Repeat::Reads, deadline, &candidates);
         let open = |target: Arc<Target>, _| async move { self.pool.connection(&target, grant).await.map(drop) };
         match self.drive(attempts, &candidates.targets, open).await.map_err(|failure| failure.into_error(None)) {
@@ -146,7 +157,7 @@ impl Engine {
         if let Some(session) = self.live_session() {
             return Ok(session);
         }
-        let candidates = self.routes.candidates(None);
+        let candidates = self.any_nodes();
         let attempts = self.attempts(Repeat::Reads, deadline, &candidates);
         let greet = |target: Arc<Target>, _| async move { self.pool.fresh_session(&target).await };
         let granted = self.drive(attempts, &candidates.targets, greet).await;
@@ -187,20 +198,15 @@ impl Engine {
         call: Call,
         judge: impl Fn(Result<ClientResponse, End>) -> Result<T, End> + Copy,
     ) -> Result<Reply<T>, Failure> {
-        let Candidates { mut targets, replicas_count } = self.routes.candidates(call.partition);
-        // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch stays at one node,
-        // which knows what it has sent.
-        let is_watch = matches!(call.request, ClientRequest::Data(DataRequest::Watch(_)));
-        targets[..replicas_count].sort_by_cached_key(|target| {
-            let (distance, open_count) = self.pool.cost(target, grant.actor);
-            (distance, if is_watch { 0 } else { open_count })
-        });
-        let candidates = Candidates { targets, replicas_count };
+        let (candidates, home_count) = self.nodes_for(&call, grant.actor);
         let mut attempts = self.attempts(call.repeat, call.deadline, &candidates);
+        if let Some(home_count) = home_count {
+            attempts = attempts.hedged_past(u32::try_from(home_count).unwrap_or(u32::MAX));
+        }
         if call.again {
             attempts = attempts.again();
         }
-        let request = &call.request;
+        let (request, targets, area) = (&call.request, &candidates.targets, &candidates.area);
         if let ClientRequest::Data(DataRequest::Watch(watch)) = request {
             // Only a watch with a cursor waits on purpose.
             attempts = if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
@@ -208,9 +214,16 @@ impl Engine {
         let send = |target: Arc<Target>, left: Left| async move {
             let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
             let result = self.pool.call(&target, grant, call, &left).await;
+            if home_count.is_some()
+                && result.is_ok()
+                && target.region != targets[0].region
+                && area.contains(&target.region)
+            {
+                self.pool.regions().move_to(&target.region, targets, self.clock.instant());
+            }
             judge(result)
         };
-        self.drive(attempts, &candidates.targets, send).await
+        self.drive(attempts, targets, send).await
     }
 
     /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find out whether
@@ -226,10 +239,19 @@ impl Engine {
                 tokio::spawn(async move {
                     match engine.pool.connection(&target, grant).await {
                         Ok(_) => engine.pool.on_response(&target),
-                        Err(end) => engine.pool.ended(&target, &end, engine.clock.instant(), &mut locked(&engine.rng)),
+                        Err(end) => engine.note_still_lost(&target, &end),
                     }
                 });
             }
+        }
+    }
+
+    fn note_still_lost(&self, target: &Target, end: &End) {
+        let now = self.clock.instant();
+        self.pool.ended(target, end, now, &mut locked(&self.rng));
+        let nodes = self.routes.candidates(None).targets;
+        if nodes.iter().all(|node| node.region != target.region || self.pool.is_avoided(node)) {
+            self.pool.regions().still_down(&target.region, now);
         }
     }
 
@@ -243,6 +265,7 @@ impl Engine {
             if engine.fetch_routes(class).await.is_err() {
                 engine.routes.not_learned(class);
             }
+            engine.measure_regions(class).await;
         });
     }
 
@@ -301,7 +324,7 @@ impl Engine {
         let now = self.clock.instant();
         let mut rng = locked(&self.rng);
         self.pool.ended(target, &end, now, &mut rng);
-        if matches!(end, End::NotSent | End::Lost) {
+        if matches!(end, End::NotSent | End::Lost | End::Responded(RequestError::WrongRegion { .. })) {
             self.routes.doubt(now);
         }
         attempts.ended(now, end, &mut *rng);

@@ -42,7 +42,8 @@ impl Key {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, address: Address) -> Self {
         let place = address.place(info.id);
         let shared = Arc::new(KeyState { address, partition: OnceLock::new(), seen: Mutex::default() });
-        Self { client, info, place, options: Options::default(), shared }
+        let options = Options { level: client.engine.settings.level_in(&info), ..Options::default() };
+        Self { client, info, place, options, shared }
     }
 
     /// Returns the address.
@@ -110,9 +111,10 @@ impl Key {
     async fn read_with(&self, mut options: Options) -> Result<Snapshot, Error> {
         let engine = &self.client.engine;
         if options.min_ctx.is_none() {
-            options.min_ctx = locked(&self.shared.seen).clone();
+            let seen = locked(&self.shared.seen).clone();
+            options.min_ctx = self.with_own_write(seen);
         }
-        let read = engine.get(self, &options).await?;
+        let read = engine.get(self, &options).await.inspect_err(|error| self.note_failed_read(error))?;
         *locked(&self.shared.seen) = Some(read.got.context.clone());
         Ok(Snapshot::new(self.clone(), read, engine.clock.now().wall))
     }
@@ -153,7 +155,15 @@ impl Key {
                 verdict => return verdict,
             }
         }
-        let Some(read) = self.read_before_write().await? else {
+        let read = match self.read_before_write().await {
+            // An earlier write is in a region that cannot be reached. This one becomes concurrent with it.
+            Err(Error::Request(RequestError::Stale { .. })) if self.info.area.is_some() && !operation.has_removal() => {
+                let read = Box::pin(self.client.engine.get(self, &self.options)).await?;
+                Some(Snapshot::new(self.clone(), read, self.client.time()))
+            }
+            read => read?,
+        };
+        let Some(read) = read else {
             return self.operate_unread(operation).await;
         };
         self.check_target(&read, &operation)?;
@@ -239,14 +249,15 @@ impl Key {
     pub(super) async fn apply(&self, operation: Operation, observed: &Observed) -> Result<Written, Error> {
         let operation = self.timed(operation);
         let written = self.client.engine.apply(self, &operation, observed).await?;
+        self.note_own_write(&written);
         *locked(&self.shared.seen) = Some(written.context.clone());
         Ok(written)
     }
 
     /// Returns an operation on this key, with the handle's quorum.
     pub(super) fn intent<'a>(&'a self, operation: &'a Operation, observed: &'a Observed) -> Intent<'a> {
-        let Options { w, quorum, .. } = self.options;
-        Intent { place: &self.place, spec: &self.info.spec, operation, observed, w, quorum }
+        let Options { w, quorum, level, .. } = self.options;
+        Intent { place: &self.place, spec: &self.info.spec, operation, observed, w, quorum, level }
     }
 
     /// Returns the partition of the key.
@@ -321,6 +332,12 @@ macro_rules! request_options {
         #[must_use]
         pub fn w(&self, w: u8) -> Self {
             self.changed(|options| options.w = Some(w))
+        }
+
+        /// Sets the regions in which reads and writes need their quorum, instead of the keyspace's level.
+        #[must_use]
+        pub fn level(&self, level: ::shoal_protocol::region::Level) -> Self {
+            self.changed(|options| options.level = Some(level))
         }
 
         /// Allows fallback nodes to store writes for replicas that do not respond in time, whatever the

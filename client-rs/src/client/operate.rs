@@ -13,6 +13,7 @@ use shoal_protocol::client::{
 use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{LeaseTerms, Object, Operation, Versioned};
+use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
 
 use super::Key;
@@ -31,6 +32,7 @@ pub(super) struct Options {
     pub(super) r: Option<u8>,
     pub(super) w: Option<u8>,
     pub(super) quorum: Option<QuorumMode>,
+    pub(super) level: Option<Level>,
     pub(super) deadline: Option<Duration>,
     pub(super) expires_in: Option<Duration>,
     /// Whether writes ignore the lifetime of the read that they are based on.
@@ -62,7 +64,7 @@ impl Engine {
         self.revive_lost();
         let place = key.place.clone();
         let min_ctx = options.min_ctx.clone();
-        let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx, level: None }));
+        let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx, level: options.level }));
         let session = self.session(deadline).await?;
         let call = Call { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
         let can_fall_back = options.can_fall_back;
@@ -103,7 +105,9 @@ impl Engine {
     /// Lets a replica apply an operation to all that it holds of a key, without a read.
     pub(super) async fn apply_unread(&self, key: &Key, operation: &Operation) -> Result<Written, Error> {
         let request = operate(&key.intent(operation, &Observed::default()));
-        self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await
+        let written = self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await?;
+        key.note_own_write(&written);
+        Ok(written)
     }
 
     /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.

@@ -126,6 +126,7 @@ impl Engine {
         deadline: Instant,
     ) -> Result<ClientResponse, Failure> {
         let mut candidates = self.routes.candidates(key.partition());
+        self.pool.regions().confine(key.info.id, &mut candidates);
         let replicas = &mut candidates.targets[..candidates.replicas_count];
         order_proposers(&key.place, replicas);
         let farthest = replicas.iter().map(|target| self.pool.cost(target, grant.actor).0).max().unwrap_or_default();

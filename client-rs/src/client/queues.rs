@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{QuorumMode, Written};
 use shoal_protocol::object::{Operation, Path};
+use shoal_protocol::region::Level;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -61,7 +62,7 @@ struct Waiter {
 struct Addition {
     by: i64,
     /// Additions are sent together if this is equal: the counter, the sign, and the quorum.
-    kind: (Path, i64, Option<u8>, Option<QuorumMode>),
+    kind: (Path, i64, Option<u8>, Option<QuorumMode>, Option<Level>),
 }
 
 impl CounterQueues {
@@ -156,7 +157,7 @@ impl Addition {
     /// Returns the operation as an addition, if it is one that is based on no read.
     fn of(intent: &Intent<'_>) -> Option<Self> {
         let by = intent.operation.counter_by().filter(|_| intent.observed.contexts.is_empty())?;
-        Some(Self { by, kind: (intent.operation.counter_path()?, by.signum(), intent.w, intent.quorum) })
+        Some(Self { by, kind: (intent.operation.counter_path()?, by.signum(), intent.w, intent.quorum, intent.level) })
     }
 }
 

@@ -28,6 +28,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Skim, Value, View};
 use shoal_protocol::query::{Aggregate, FieldPath, Query, Term, Test};
+use shoal_protocol::region::Level;
 
 pub use self::aggregate::Aggregates;
 pub use self::select::{Select, SelectedRow};
@@ -152,7 +153,8 @@ pub struct Count {
 impl Scan {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, scope: ScanScope) -> Self {
         let page_rows = if scope == ScanScope::Keyspace { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
-        let request = client::Scan::new(info.id, scope, page_rows);
+        let level = client.engine.settings.level_in(&info);
+        let request = client::Scan { level, ..client::Scan::new(info.id, scope, page_rows) };
         Self {
             client,
             info,
@@ -233,6 +235,12 @@ impl Scan {
     #[must_use]
     pub fn keys_only(self) -> Self {
         self.with(|request| request.values = false)
+    }
+
+    /// Sets the regions in which each page needs its quorum, instead of the keyspace's level.
+    #[must_use]
+    pub fn level(self, level: Level) -> Self {
+        self.with(|request| request.level = Some(level))
     }
 
     /// Waits for `r` replies to each page.

@@ -10,6 +10,7 @@ mod locks;
 mod nearest;
 mod patches;
 mod queues;
+mod regions;
 mod watching;
 mod weak_writes;
 

@@ -72,7 +72,11 @@ pub struct Attempts {
     running: u32,
     /// Number of running attempts that were sent.
     running_left: u32,
+    /// Most of them at a time.
+    left_max: u32,
     failures: u32,
+    /// How many of the failures were `wrong_region`.
+    misdirected_count: u32,
     not_before: Instant,
     /// Time at which the latest attempt began, or the budget refused another one.
     silent_since: Instant,
@@ -103,7 +107,9 @@ impl Attempts {
             started: 0,
             running: 0,
             running_left: 0,
+            left_max: LEFT_MAX,
             failures: 0,
+            misdirected_count: 0,
             not_before: now,
             silent_since: now,
             costs_budget: false,
@@ -139,6 +145,14 @@ impl Attempts {
     #[must_use]
     pub fn hedged_after(self, time: Duration) -> Self {
         Self { hedge_after: self.hedge_after.min(time), ..self }
+    }
+
+    /// Lets the hedges reach another region in time, if the first `count` nodes are silent.
+    #[must_use]
+    pub fn hedged_past(self, count: u32) -> Self {
+        let count = count.min(PASSED_MAX);
+        let time = self.deadline.since(self.silent_since) / (count + 2);
+        Self { left_max: LEFT_MAX.max(count + 1), ..self.hedged_after(time) }
     }
 
     /// Sets whether a silent attempt is hedged even if other requests have used up the budget.
@@ -199,6 +213,13 @@ impl Attempts {
                 self.sent = true;
                 self.may_have_happened |= self.repeat != Repeat::Reads;
             }
+            // Any node inside of the keyspace's regions has a more useful response.
+            End::Responded(error @ RequestError::WrongRegion { .. }) => {
+                self.sent = true;
+                self.misdirected_count += 1;
+                self.final_response |= self.misdirected_count >= self.failures.max(self.nodes_count);
+                self.response.get_or_insert(error);
+            }
             End::Responded(error) => {
                 self.sent = true;
                 // A node that reaches too few replicas, or does not serve now, has done no work. So trying
@@ -246,7 +267,7 @@ impl Attempts {
         let may_hedge = self.repeat != Repeat::CountsAgain
             && !self.is_settled()
             && self.running < self.nodes_count
-            && self.running_left < LEFT_MAX;
+            && self.running_left < self.left_max;
         if !may_hedge {
             return Step::Wait(self.deadline);
         }
@@ -284,6 +305,8 @@ const HEDGE_PART: u32 = 5;
 const CONNECTING_AFTER: Duration = Duration::from_millis(250);
 /// Most attempts of one request that wait for a response at the same time.
 const LEFT_MAX: u32 = 3;
+/// Most silent nodes that one request passes on its way to another region: the largest usual `n`.
+const PASSED_MAX: u32 = 5;
 
 #[cfg(test)]
 mod tests {

@@ -44,7 +44,7 @@ fn bind_on(
     operation: &Operation,
     observed: &Observed,
 ) -> Result<BoundOperation, BindError> {
-    session.bind(now(), &Intent { place, spec: &SPEC, operation, observed, w: None, quorum: None })
+    session.bind(now(), &Intent { place, spec: &SPEC, operation, observed, w: None, quorum: None, level: None })
 }
 
 fn delta(bound: &BoundOperation) -> Object {
@@ -151,7 +151,8 @@ fn written_ahead(place: &Place, ms: u64) -> Object {
     let ahead = Now { wall: WallTime(now().wall.0 + ms), ..now() };
     let operation = put("1");
     let observed = Observed::default();
-    let intent = Intent { place, spec: &SPEC, operation: &operation, observed: &observed, w: None, quorum: None };
+    let intent =
+        Intent { place, spec: &SPEC, operation: &operation, observed: &observed, w: None, quorum: None, level: None };
     delta(&other.bind(ahead, &intent).unwrap())
 }
 
@@ -207,8 +208,15 @@ fn the_expiry_is_fixed_when_bound_and_a_value_can_have_its_own() {
         let nested = Operation::MapUpdate { field: "f".into(), operation };
         let place = place(1);
         let observed = Observed::default();
-        let intent =
-            Intent { place: &place, spec: &spec, operation: &nested, observed: &observed, w: None, quorum: None };
+        let intent = Intent {
+            place: &place,
+            spec: &spec,
+            operation: &nested,
+            observed: &observed,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         let bound = session.bind(now(), &intent).unwrap();
         let View::Map(fields) = delta(&bound).view(Conflict::Siblings, WallTime(0)) else { panic!("no map") };
         let expired = Value { expires_at: Some(expected), ..value };
@@ -224,8 +232,15 @@ fn a_session_expires_after_its_last_day() {
     let place = place(1);
     let observed = Observed::default();
     let operation = add(1);
-    let intent =
-        Intent { place: &place, spec: &SPEC, operation: &operation, observed: &observed, w: None, quorum: None };
+    let intent = Intent {
+        place: &place,
+        spec: &SPEC,
+        operation: &operation,
+        observed: &observed,
+        w: None,
+        quorum: None,
+        level: None,
+    };
     assert_eq!(session.bind(late, &intent), Err(BindError::SessionOver));
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
@@ -22,7 +22,7 @@ use shoal_protocol::time::Instant;
 
 use super::connection::OpenError;
 use super::tokens::{Token, Tokens};
-use super::{Clock, Connection, Dial, DialError, locked};
+use super::{Clock, Connection, Dial, DialError, RegionOrder, locked};
 use crate::retry::{Breaker, End};
 
 /// A node that a request can be sent to.
@@ -30,6 +30,8 @@ use crate::retry::{Breaker, End};
 pub(crate) struct Target {
     /// Addresses as `host:port`, in order of preference; never empty.
     pub(crate) addresses: Vec<String>,
+    /// Empty if the node has none, or the routes do not name it.
+    pub(crate) region: String,
 }
 
 impl Target {
@@ -52,6 +54,7 @@ pub(crate) struct Pool {
     /// Set by every welcome.
     clock: Clock,
     nodes: Mutex<BTreeMap<String, Node>>,
+    regions: Mutex<RegionOrder>,
     /// Error of the latest connection attempt, reported if no node responds at all.
     failure: Mutex<Option<DialError>>,
 }
@@ -81,7 +84,12 @@ impl Slot {
 
 impl Pool {
     pub(crate) fn new(dial: Arc<dyn Dial>, greeting: Greeting, clock: Clock) -> Self {
-        Self { dial, greeting, clock, nodes: Mutex::default(), failure: Mutex::default() }
+        Self { dial, greeting, clock, nodes: Mutex::default(), regions: Mutex::default(), failure: Mutex::default() }
+    }
+
+    /// Locks the order of the regions, to which every new connection reports.
+    pub(crate) fn regions(&self) -> MutexGuard<'_, RegionOrder> {
+        locked(&self.regions)
     }
 
     /// Returns a connection of `grant`'s session to the node. Opens one if necessary.
@@ -267,6 +275,7 @@ impl Pool {
             let error = match opened {
                 Ok(Ok(connection)) => {
                     self.clock.set(connection.welcome().wall);
+                    self.regions().reached(&connection.welcome().region, connection.distance().round_trip());
                     let mut nodes = locked(&self.nodes);
                     for known in [address.as_str(), target.name()] {
                         let node = nodes.entry(known.into()).or_default();

@@ -30,6 +30,7 @@ struct Known {
     nodes: Vec<Arc<Target>>,
     /// Configured addresses that do not belong to a known node.
     others: Vec<Arc<Target>>,
+    area: Arc<[String]>,
     /// `None` if the routes may be outdated.
     since: Option<Instant>,
     learned: Instant,
@@ -41,11 +42,13 @@ pub(crate) struct Candidates {
     pub(crate) targets: Vec<Arc<Target>>,
     /// Number of nodes at the front that hold the key.
     pub(crate) replicas_count: usize,
+    /// The named regions that hold partitions of the class.
+    pub(crate) area: Arc<[String]>,
 }
 
 impl RouteTable {
     pub(crate) fn new(seeds: &[String]) -> Self {
-        let target = |seed: &String| Arc::new(Target { addresses: vec![seed.clone()] });
+        let target = |seed: &String| Arc::new(Target { addresses: vec![seed.clone()], region: String::new() });
         Self { seeds: seeds.iter().map(target).collect(), classes: Mutex::default(), in_flight: Mutex::default() }
     }
 
@@ -62,12 +65,19 @@ impl RouteTable {
                     addresses.push(address.clone());
                 }
             }
-            Arc::new(Target { addresses })
+            Arc::new(Target { addresses, region: node.region.clone() })
         };
         let nodes: Vec<Arc<Target>> = routes.nodes.iter().map(target_of).collect();
         let is_known = |seed: &Arc<Target>| nodes.iter().any(|node| node.addresses.contains(&seed.addresses[0]));
         let others = self.seeds.iter().filter(|seed| !is_known(seed)).cloned().collect();
-        locked(&self.classes).insert(class, Known { routes, nodes, others, since: Some(now), learned: now });
+        let mut area = Vec::new();
+        for holder in routes.preference.iter().flatten().filter_map(|index| nodes.get(usize::from(*index))) {
+            if !holder.region.is_empty() && !area.contains(&holder.region) {
+                area.push(holder.region.clone());
+            }
+        }
+        let area = area.into();
+        locked(&self.classes).insert(class, Known { routes, nodes, others, area, since: Some(now), learned: now });
         locked(&self.in_flight).remove(&class);
     }
 
@@ -96,20 +106,27 @@ impl RouteTable {
     /// Returns the nodes for a request to `partition`: its replicas in order, then all other nodes, then the
     /// configured addresses.
     pub(crate) fn candidates(&self, partition: Option<Partition>) -> Candidates {
+        self.candidates_in(partition.map(|partition| partition.class), partition.map(|partition| partition.index))
+    }
+
+    /// Does the same for a request that may concern all partitions of a class.
+    pub(crate) fn candidates_in(&self, class: Option<ReplicationClass>, index: Option<u16>) -> Candidates {
         let classes = locked(&self.classes);
-        let known = match partition {
-            Some(partition) => classes.get(&partition.class),
+        let known = match class {
+            Some(class) => classes.get(&class),
             None => classes.values().next(),
         };
-        let Some(known) = known else { return Candidates { targets: self.seeds.clone(), replicas_count: 0 } };
-        let preference = partition.and_then(|p| known.routes.preference.get(usize::from(p.index)));
+        let Some(known) = known else {
+            return Candidates { targets: self.seeds.clone(), replicas_count: 0, area: Arc::default() };
+        };
+        let preference = index.and_then(|index| known.routes.preference.get(usize::from(index)));
         let replicas: Vec<usize> = preference.into_iter().flatten().map(|index| usize::from(*index)).collect();
         let reachable = |index: usize| known.nodes.get(index).filter(|node| !node.addresses.is_empty()).cloned();
         let mut targets: Vec<Arc<Target>> = replicas.iter().filter_map(|index| reachable(*index)).collect();
         let replicas_count = targets.len();
         targets.extend((0..known.nodes.len()).filter(|index| !replicas.contains(index)).filter_map(reachable));
         targets.extend(known.others.iter().cloned());
-        Candidates { targets, replicas_count }
+        Candidates { targets, replicas_count, area: Arc::clone(&known.area) }
     }
 }
 

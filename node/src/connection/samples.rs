@@ -18,5 +18,6 @@ pub(crate) fn bound(n: u64) -> BoundOperation {
         contexts: Vec::new(),
         w: None,
         quorum: None,
+        level: None,
     }
 }

@@ -21,6 +21,7 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, write_frame};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT, ReplicationClass, RequestId, ViewId};
 use shoal_protocol::object::{Conflict, Object};
+use shoal_protocol::region::Area;
 use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -71,6 +72,7 @@ struct FakeNode {
     is_silent: bool,
     script: VecDeque<Act>,
     round_trip: Duration,
+    region: &'static str,
 }
 
 pub(crate) const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
@@ -84,6 +86,7 @@ impl FakeCluster {
             is_silent: false,
             script: VecDeque::new(),
             round_trip: Duration::ZERO,
+            region: "",
         };
         let keyspace = |id, name: &str, layout, conflict| KeyspaceInfo {
             id: KeyspaceId(id),
@@ -146,6 +149,15 @@ impl FakeCluster {
     /// Makes the routes name these nodes (counted from 0) as the replicas of everything.
     pub(crate) fn set_holders(&self, nodes: &[u16]) {
         locked(&self.0).holders = nodes.to_vec();
+    }
+
+    /// Sets the area of `app`. Puts the first three nodes into `us`, and the others into `eu`.
+    pub(crate) fn set_area(&self, area: &Area) {
+        let mut world = locked(&self.0);
+        world.keyspaces[0].area = Some(area.clone());
+        for (at, node) in world.nodes.values_mut().enumerate() {
+            node.region = if at < 3 { "us" } else { "eu" };
+        }
     }
 
     /// Sets the round trip that new connections to the node report.
@@ -246,7 +258,7 @@ impl FakeCluster {
             session,
             wall: WallTime(0),
             features: Features::OWN,
-            region: String::new(),
+            region: world.nodes[name].region.into(),
         })
     }
 
@@ -368,7 +380,7 @@ impl World {
             zone: String::new(),
             weight: 100,
             addresses: vec![name.clone()],
-            region: String::new(),
+            region: node.region.into(),
         };
         let nodes = self.nodes.iter().map(endpoint).collect();
         let preference = vec![self.holders.clone(); usize::from(PARTITIONS_COUNT)];

@@ -252,7 +252,8 @@ impl Client {
         let Intent { key, operation, observed, w } = &intent;
         let place = &history.keys[*key].place;
         let spec = &history.space_of(*key).spec;
-        match session.bind(now, &session::Intent { place, spec, operation, observed, w: *w, quorum: None }) {
+        match session.bind(now, &session::Intent { place, spec, operation, observed, w: *w, quorum: None, level: None })
+        {
             Ok(bound) => {
                 let delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
                 let write = Write {
@@ -289,7 +290,7 @@ impl Client {
             let place = &write.bound.place;
             let operation = &record.operation;
             let w = write.bound.w;
-            let intent = session::Intent { place, spec, operation, observed: &observed, w, quorum: None };
+            let intent = session::Intent { place, spec, operation, observed: &observed, w, quorum: None, level: None };
             if let Some(session) = self.sessions.get_mut(&write.bound.grant.actor)
                 && let Ok(fresh) = session.bind(now, &intent)
             {

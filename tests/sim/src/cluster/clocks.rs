@@ -108,7 +108,7 @@ impl Sim {
         skew_ms: i64,
     ) -> Result<(), RequestError> {
         let (operation, observed) = (put(number), &Observed::default());
-        let intent = Intent { place, spec: &LWW, operation: &operation, observed, w: None, quorum: None };
+        let intent = Intent { place, spec: &LWW, operation: &operation, observed, w: None, quorum: None, level: None };
         self.write_as_visitor(node, &intent, skew_ms).map(drop)
     }
 

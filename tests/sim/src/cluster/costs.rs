@@ -162,7 +162,7 @@ impl Bench {
         let observed = Observed::default();
         let spec = &self.keyspace.spec;
         let operation = &operation;
-        let intent = Intent { place: &place, spec, operation, observed: &observed, w: None, quorum: None };
+        let intent = Intent { place: &place, spec, operation, observed: &observed, w: None, quorum: None, level: None };
         let bound = self.session.bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
         self.request(ClientRequest::Data(DataRequest::Write(bound.request())));
         self.session.verdict(bound.dot, Verdict::Applied);

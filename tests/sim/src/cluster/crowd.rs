@@ -69,7 +69,8 @@ impl Crowd {
         }
 
         let place = self.place.clone();
-        let intent = Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None };
+        let intent =
+            Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None, level: None };
         let written = self.sim.write_as_visitor(self.visitors_count % NODES_COUNT, &intent, 0);
         self.exact_count += usize::from(!written.expect("a crowded key takes writes").at_least_once);
     }

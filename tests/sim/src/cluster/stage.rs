@@ -98,7 +98,15 @@ impl Stage {
         let sim = &mut self.0;
         let is_done = (0..VISITS_MAX).any(|_| {
             let Some((grant, (observed, _))) = sim.session().zip(sim.read(&place)) else { return false };
-            let intent = Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None };
+            let intent = Intent {
+                place: &place,
+                spec: &USUAL,
+                operation,
+                observed: &observed,
+                w: None,
+                quorum: None,
+                level: None,
+            };
             let bound = Session::new(grant).bind(sim.now(), &intent).expect("the operation is valid");
             (0..VISITS_MAX).any(|_| sim.write_bound(&bound) == Outcome::Acked) || panic!("no ack for {operation:?}")
         });

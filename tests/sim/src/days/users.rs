@@ -162,7 +162,7 @@ impl Users {
         let key = &mut self.keys[index];
         let (place, spec, operation) = (&key.place, &key.spec, &change.operation);
         let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
-        let intent = Intent { place, spec, operation, observed, w, quorum };
+        let intent = Intent { place, spec, operation, observed, w, quorum, level: None };
         let Ok(bound) = session.bind(cluster.now(), &intent) else { return *slot = None };
 
         let outcome = if cluster.dice().percent(85) { cluster.write_bound(&bound) } else { Outcome::Unknown };

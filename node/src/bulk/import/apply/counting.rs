@@ -91,7 +91,7 @@ impl Applier<'_> {
         for _ in 0..SESSIONS_TRIED {
             let mut over = None;
             if let Some(session) = self.counting.borrow_mut().as_mut() {
-                let intent = Intent { place, spec, operation, observed, w: self.w, quorum: None };
+                let intent = Intent { place, spec, operation, observed, w: self.w, quorum: None, level: None };
                 match session.bind(now, &intent) {
                     Ok(bound) => {
                         // No operation in the ledger is taken out of the totals, so the next one need not wait for its outcome.

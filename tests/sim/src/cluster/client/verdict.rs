@@ -92,7 +92,15 @@ impl Client {
         let Write { operation, observed, fate, .. } = &history.keys[*key].writes[refused.write];
         let read = Observed { object: observed.clone(), contexts: bound.contexts.clone() };
         let (place, spec) = (&bound.place, &history.space_of(*key).spec);
-        let intent = session::Intent { place, spec, operation, observed: &read, w: bound.w, quorum: bound.quorum };
+        let intent = session::Intent {
+            place,
+            spec,
+            operation,
+            observed: &read,
+            w: bound.w,
+            quorum: bound.quorum,
+            level: bound.level,
+        };
         let operate = match next_form(&intent, why, |_| true) {
             None => return,
             Some(NextForm::WithoutSession(operate)) => operate,

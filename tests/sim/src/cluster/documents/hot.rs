@@ -216,7 +216,7 @@ impl Application<'_> {
         let (operation, wall) = (&request::operation(&plan.request), client_clock(world.now, 0).wall);
         let observed = &plan.copy.map(|copy| hot.copies[copy].observed.clone()).unwrap_or_default();
         let quorum = Some(if world.dice.percent(30) { QuorumMode::Sloppy } else { QuorumMode::Strict });
-        let intent = Intent { place: &hot.place, spec: &hot.spec, operation, observed, w: None, quorum };
+        let intent = Intent { place: &hot.place, spec: &hot.spec, operation, observed, w: None, quorum, level: None };
 
         // The dates of one session ascend.
         let is_free = |session: Actor| {

@@ -42,7 +42,8 @@ impl Application<'_> {
 
         let (w, quorum) = (world.dice.percent(15).then_some(1), world.dice.percent(30).then_some(QuorumMode::Sloppy));
         let operation = &edit.operation();
-        let intent = Intent { place: &document.place, spec: &document.spec, operation, observed, w, quorum };
+        let intent =
+            Intent { place: &document.place, spec: &document.spec, operation, observed, w, quorum, level: None };
         let Some(session) = self.sessions.iter_mut().rev().nth(world.dice.index(2)) else { return };
         let Ok(bound) = session.bind(now, &intent) else { return world.count("writes not bound") };
 

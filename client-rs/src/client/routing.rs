@@ -1,0 +1,108 @@
+//! The choice of the nodes for a request, and the measurement of the regions.
+//!
+//! Source: docs/design/requests.md#nearest-replicas, docs/design/regions.md#clients.
+
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use shoal_protocol::client::{ClientRequest, ClusterRequest, DataRequest, KeyspaceInfo};
+use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
+use tokio::time::timeout;
+
+use super::engine::{Call, Engine};
+use crate::error::Error;
+use crate::transport::{Candidates, locked};
+
+impl Engine {
+    /// Returns the nodes for a request that concerns no data.
+    pub(super) fn any_nodes(&self) -> Candidates {
+        let mut candidates = self.routes.candidates(None);
+        if !candidates.area.is_empty() {
+            self.pool.regions().sort(&mut candidates.targets, self.clock.instant());
+        }
+        candidates
+    }
+
+    /// Returns the nodes for a request. If it can fail over to another region, also returns how many nodes come before that.
+    pub(super) fn nodes_for(&self, call: &Call, actor: Actor) -> (Candidates, Option<usize>) {
+        let Some(keyspace) = keyspace_of(&call.request) else { return (self.any_nodes(), None) };
+        let class = call.partition.map(|partition| partition.class).or_else(|| self.pool.regions().class_of(keyspace));
+        let Some(class) = class else { return (self.any_nodes(), None) };
+        let mut candidates = self.routes.candidates_in(Some(class), call.partition.map(|partition| partition.index));
+
+        // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch stays at one node,
+        // which knows what it has sent.
+        let is_watch = matches!(call.request, ClientRequest::Data(DataRequest::Watch(_)));
+        candidates.targets[..candidates.replicas_count].sort_by_cached_key(|target| {
+            let (distance, open_count) = self.pool.cost(target, actor);
+            (distance, if is_watch { 0 } else { open_count })
+        });
+        if candidates.area.is_empty() {
+            return (candidates, None);
+        }
+
+        let (now, regions) = (self.clock.instant(), self.pool.regions());
+        regions.confine(keyspace, &mut candidates);
+        if class.is_spread {
+            regions.sort(&mut candidates.targets[candidates.replicas_count..], now);
+            return (candidates, None);
+        }
+        regions.arrange(&mut candidates, now);
+        let home_count = candidates.targets.iter().position(|target| target.region != candidates.targets[0].region);
+        let home_count = home_count.filter(|_| candidates.area.len() > 1);
+        (candidates, home_count)
+    }
+
+    /// Chooses the region for a keyspace before its first request. Otherwise that would go to any configured address.
+    pub(super) async fn choose_region(&self, info: &KeyspaceInfo) -> Result<(), Error> {
+        let Some(area) = info.area.as_ref().filter(|_| !self.settings.unrouted) else { return Ok(()) };
+        let routes = self.fetch_routes(info.spec.class).await?;
+        let is_decided = {
+            let regions = self.pool.regions();
+            // With failover, an application outlives the removal of its region.
+            if let Some(name) = &regions.preferred
+                && routes.nodes.iter().all(|node| node.region != *name)
+            {
+                let reason = format!("the cluster has no region `{name}`");
+                if regions.is_fixed {
+                    return Err(Error::Config { reason });
+                }
+                tracing::warn!("{reason}; using the nearest one");
+            }
+            regions.is_decided(&area.regions)
+        };
+        if !is_decided {
+            self.measure_regions(info.spec.class).await;
+        }
+        self.pool.regions().learn(info);
+        Ok(())
+    }
+
+    /// Connects to two nodes in each region of a class that was never reached, until the nearest of them has responded.
+    pub(super) async fn measure_regions(&self, class: ReplicationClass) {
+        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else { return };
+        let Candidates { targets, area, .. } = self.routes.candidates_in(Some(class), None);
+        let mut dials = Vec::new();
+        for region in area.iter().filter(|region| !self.pool.regions().is_measured(region)) {
+            for target in targets.iter().filter(|target| target.region == *region).take(2) {
+                dials.push(Box::pin(self.pool.connection(target, grant)));
+            }
+        }
+        if !dials.is_empty() {
+            _ = timeout(MEASURE_TIMEOUT, select_ok(dials)).await;
+        }
+    }
+}
+
+/// Returns the keyspace whose data a request carries. All items of a batch are in one area.
+fn keyspace_of(request: &ClientRequest) -> Option<KeyspaceId> {
+    match request {
+        ClientRequest::Data(data) => Some(data.subject().keyspace),
+        ClientRequest::Batch(items) => items.first().map(|item| item.place().keyspace),
+        ClientRequest::Cluster(ClusterRequest::Explain { place }) => Some(place.keyspace),
+        ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => None,
+    }
+}
+
+/// Longest wait for a region that may be nearer: three round trips around half of the world.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);

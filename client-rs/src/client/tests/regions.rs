@@ -1,0 +1,87 @@
+//! Tests with the nodes `a` to `c` in the far region `us`, and `d` to `f` in the near region `eu`.
+
+use super::*;
+use crate::{Area, Level};
+
+const EU: [&str; 3] = ["d", "e", "f"];
+const UNAVAILABLE: Act = Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None });
+
+fn two_regions() -> FakeCluster {
+    let cluster = FakeCluster::start(6);
+    cluster.set_holders(&[0, 1, 2, 3, 4, 5]);
+    cluster.set_area(&Area::new("app", ["us", "eu"]));
+    for far in ["a", "b", "c"] {
+        cluster.set_round_trip(far, Duration::from_millis(80));
+    }
+    cluster
+}
+
+fn is_last_in_eu(cluster: &FakeCluster) -> bool {
+    EU.contains(&cluster.log().last().unwrap().0.as_str())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_request_goes_to_the_nearest_or_the_named_region() {
+    for (builder, is_eu) in [(Client::builder(), true), (Client::builder().region("us"), false)] {
+        let cluster = two_regions();
+        counter(&connect_with(&cluster, builder).await).await.add(1).await.unwrap();
+        assert_eq!(is_last_in_eu(&cluster), is_eu);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_leaves_a_failed_region_reads_its_write_and_returns_after_a_minute() {
+    for act in [UNAVAILABLE, Act::ApplyThenSilence] {
+        let cluster = two_regions();
+        let client = connect(&cluster).await;
+        let written = counter(&client).await.add(1).await.unwrap();
+        for node in EU {
+            cluster.script(node, std::slice::from_ref(&act));
+        }
+        for (pause_s, is_eu) in [(0, false), (50, false), (11, true)] {
+            tokio::time::advance(Duration::from_secs(pause_s)).await;
+            counter(&client).await.read().await.unwrap();
+            assert_eq!(is_last_in_eu(&cluster), is_eu, "{act:?} after {pause_s} s");
+            let Some((_, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
+            assert_eq!(get.min_ctx.as_ref(), Some(&written.context));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_leaves_the_region_without_failover_or_in_a_confined_keyspace() {
+    for is_confined in [false, true] {
+        let cluster = two_regions();
+        if is_confined {
+            cluster.set_holders(&[3, 4, 5]);
+            cluster.set_area(&Area { is_confined, ..Area::new("app", ["eu"]) });
+        }
+        for node in EU {
+            cluster.script(node, &vec![UNAVAILABLE; 100]);
+        }
+        let client = connect_with(&cluster, Client::builder().failover(is_confined)).await;
+        assert_eq!(counter(&client).await.add(1).await.unwrap_err().code(), "unavailable");
+        assert!(cluster.log().iter().all(|(node, _)| EU.contains(&node.as_str())));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_region_is_reported_only_if_every_node_says_so() {
+    let wrong = Act::Say(RequestError::WrongRegion { regions: Vec::new(), addresses: Vec::new() });
+    let cluster = FakeCluster::start(2);
+    let counter = counter(&connect(&cluster).await).await;
+    cluster.script("a", &[wrong.clone(), wrong.clone()]);
+    cluster.script("b", &[Act::Respond, wrong]);
+    counter.add(1).await.unwrap();
+    assert_eq!(counter.add(1).await.unwrap_err().code(), "wrong_region");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_level_of_a_handle_replaces_that_of_the_client() {
+    let cluster = two_regions();
+    let counter = counter(&connect_with(&cluster, Client::builder().level(Level::Global)).await).await;
+    counter.add(1).await.unwrap();
+    counter.level(Level::Each).add(1).await.unwrap();
+    let levels: Vec<_> = writes(&cluster).iter().map(|(_, write)| write.level).collect();
+    assert_eq!(levels, [Some(Level::Global), Some(Level::Each)]);
+}
