@@ -10,10 +10,11 @@ mod subscriptions;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientResponse, DataRequest, Get};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, OperateOnCopy, Write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Object;
+use shoal_protocol::region::Level;
 use shoal_protocol::time::{Instant, Now};
 
 use self::subscriptions::Subscription;
@@ -27,6 +28,8 @@ use crate::replica::{Witness, WriteId};
 /// The client of the leading tab, which acts for all tabs.
 #[derive(Debug)]
 pub struct Tab {
+    /// The level of writes and of single reads; `None` for that of their keyspace.
+    pub level: Option<Level>,
     replica: Replica,
     conversation: Option<Conversation>,
     is_welcome: bool,
@@ -159,6 +162,7 @@ impl Tab {
             }
         }
         Ok(Self {
+            level: None,
             replica,
             conversation: None,
             is_welcome: false,
@@ -276,7 +280,12 @@ impl Tab {
             None => {
                 if let Err(error) = &response
                     && (error.is_retryable()
-                        || matches!(error, RequestError::DiskFull | RequestError::QuotaExceeded { .. }))
+                        || matches!(
+                            error,
+                            RequestError::DiskFull
+                                | RequestError::QuotaExceeded { .. }
+                                | RequestError::WrongRegion { .. }
+                        ))
                 {
                     out.push(Action::Delayed(error.clone()));
                 }
@@ -322,7 +331,7 @@ impl Tab {
 
     /// Reads an object from the node. A later write to it replaces the state that was read.
     pub fn fetch(&mut self, query: QueryId, place: Place, out: &mut Vec<Action>) {
-        let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
+        let get = Get { place: place.clone(), r: None, min_ctx: self.replica.own_write(&place), level: self.level };
         self.send_request(RequestPurpose::Object(query, place), BrowserRequest::Data(DataRequest::Get(get)), out);
     }
 
@@ -334,7 +343,13 @@ impl Tab {
             match effect {
                 Effect::Commit(records) => out.push(Action::Commit(records)),
                 Effect::Keep(witness) => out.push(Action::Keep(witness)),
-                Effect::Send { request, body } => {
+                Effect::Send { request, mut body } => {
+                    if let DataRequest::Get(Get { level, .. })
+                    | DataRequest::Write(Write { level, .. })
+                    | DataRequest::OperateOnCopy(OperateOnCopy { level, .. }) = &mut body
+                    {
+                        *level = self.level;
+                    }
                     self.send(request, BrowserRequest::Data(body), DEADLINE_MS, out);
                 }
                 Effect::Watch { collection, cursor } => self.subscribe(collection, cursor, out),
@@ -407,6 +422,11 @@ impl Tab {
         response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
+        if let (RequestPurpose::Object(_, place), Err(error)) = (&purpose, &response)
+            && !error.is_retryable()
+        {
+            self.replica.forget_own_write(place);
+        }
         let (query, response) = match (purpose, response) {
             (RequestPurpose::Keyspace(query), Ok(ClientResponse::Keyspace(info))) => {
                 self.handle(now, Input::Keyspace(info), out);

@@ -19,6 +19,7 @@ use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{
     Conflict, ContentType, DEPTH_MAX, Element, Object, Operation, OperationKind, Patch, Value,
 };
+use shoal_protocol::region::Level;
 use shoal_protocol::time::{Instant, Now, WallTime};
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::*;
@@ -72,6 +73,11 @@ impl Engine {
             };
             failed(code, &error.to_string())
         })
+    }
+
+    /// Sets the level of requests: 1 is `local`, 2 `global`, 3 `each`, and 0 that of their keyspace.
+    pub fn level(&mut self, number: usize) {
+        self.tab.level = [Level::Local, Level::Global, Level::Each].get(number.wrapping_sub(1)).copied();
     }
 
     /// Reports an open connection. `token` is the access token, if there is one.

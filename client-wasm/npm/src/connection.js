@@ -3,7 +3,8 @@
 // Shape: one link at a time. It is replaced when it ends, when its node is silent or keeps failing requests, and when
 // there is a better token. Times are those of the monotonic clock, or of the cluster.
 
-import { addresses, dial, discover } from './link.js';
+import { addresses, discover } from './link.js';
+import { CHECK_EVERY_MS, Regions } from './regions.js';
 import { claims, grantsOf } from './token.js';
 
 const PING_AFTER_MS = 3000;
@@ -31,6 +32,8 @@ export class Connection {
   // The timer for the next attempt, or for the renewal of the token.
   #timer;
   #pinger;
+  #regions;
+  #homeChecker;
   // Times: when the node last sent something, when data last left this page, and when the node was asked whether it
   // is alive.
   #life = {};
@@ -47,15 +50,18 @@ export class Connection {
     this.#cluster = cluster;
     this.#options = options;
     this.#owner = owner;
+    this.#regions = new Regions(options);
   }
 
   start() {
     this.#connect();
     this.#pinger = setInterval(() => this.#look(), PING_AFTER_MS / 2);
+    this.#homeChecker = setInterval(async () => (await this.#regions.mayReturn(this.#cluster)) && this.link && this.present(), CHECK_EVERY_MS);
   }
 
   stop() {
     clearInterval(this.#pinger);
+    clearInterval(this.#homeChecker);
     this.#drop();
   }
 
@@ -88,18 +94,26 @@ export class Connection {
     this.#avoided = undefined;
     const left = Math.min(0.9 * (claims(this.#presented).exp * 1000 - now), TIMER_MAX_MS);
     if (!Number.isNaN(left)) this.#timer = setTimeout(() => this.present(), Math.max(left, RENEWAL_MIN_MS));
-    this.#owner.report({ state: 'online', auth: this.#presented ? 'ok' : 'anonymous', node: this.link.node, transport: this.link.transport, problem: null });
+    this.#owner.report({ state: 'online', auth: this.#presented ? 'ok' : 'anonymous', node: this.link.node, region: this.#regions.current ?? null, transport: this.link.transport, problem: null });
     for (const done of this.#waiting.splice(0)) done();
   }
 
   // Notes that the node has failed a request that another node may serve.
-  troubled() {
+  troubled(code, message) {
+    if (code === 'wrong_region' && this.#regions.refused(message)) return this.#leaveSoon();
     const now = performance.now();
     if (now - this.#trouble.last > CALM_MS) this.#trouble = { since: now, patience: PATIENCE_MS[0] };
     const { since, patience } = Object.assign(this.#trouble, { last: now });
     if (now - since < patience || this.#cluster.nodes.length < 2) return;
     this.#trouble = { last: now, since: now, patience: Math.min(4 * patience, PATIENCE_MS[1]) };
-    // Not at once, because the owner is still performing the actions of this link.
+    // Another node of the region has not done better. Moving does not help if the message names another region as missing.
+    const [, missing = this.#regions.current] = /region `(.*?)`/.exec(message) ?? [];
+    if (patience > PATIENCE_MS[0] && missing === this.#regions.current) this.#regions.leave();
+    this.#leaveSoon();
+  }
+
+  // Not at once, because the owner is still performing the actions of this link.
+  #leaveSoon() {
     const attempt = this.#attempt;
     queueMicrotask(() => attempt === this.#attempt && this.leave());
   }
@@ -158,11 +172,15 @@ export class Connection {
   // and asks all nodes that were known. A page that has just opened accepts another cluster at the addresses that it names.
   async #dial() {
     const { urls, onCluster } = this.#options;
+    const began = performance.now();
     let mayChange;
     const found = discover([...urls, ...addresses(this.#cluster)], this.#cluster.cluster, () => (mayChange = this.#cluster.isStored));
     this.#cluster = await found.catch(() => (mayChange ? discover(urls) : found));
-    onCluster?.(this.#cluster);
-    return dial(this.#cluster, this.#options, this.#avoided);
+    const tell = () => onCluster?.({ ...this.#cluster, region: this.#regions.current });
+    tell();
+    const link = await this.#regions.dial(this.#cluster, performance.now() - began, this.#avoided);
+    if (this.#regions.current) tell();
+    return link;
   }
 
   #heard() {

@@ -1,6 +1,6 @@
 // Errors with their codes. `retryable`: the same call may succeed later.
 
-const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'not_serving', 'not_available_offline', 'unknown', 'no_token']);
+const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'not_serving', 'not_available_offline', 'unknown', 'no_token', 'stale', 'wrong_region']);
 
 export class ShoalError extends Error {
   constructor(code, message, problem = fieldsOf(message)) {

@@ -44,6 +44,12 @@ export interface Options {
   account?: { readonly iss?: string; readonly sub: string } | string | null;
   /** With `memory`, nothing is kept when the page closes. */
   storage?: 'browser' | 'memory';
+  /** The region to use instead of the nearest one. All tabs share one connection, so give each the same `region`, `failover` and `level`. */
+  region?: string;
+  /** With `false`, the client works offline while its region fails, instead of moving to another one. */
+  failover?: boolean;
+  /** The regions that `acked`, reads from a node and queries wait for, instead of the keyspace's level. */
+  level?: 'local' | 'global' | 'each';
   /** `auto` uses WebTransport, or a WebSocket if that does not respond within 1.5 s. */
   transport?: 'auto' | 'webtransport' | 'websocket';
   /**
@@ -99,6 +105,8 @@ export interface Status {
   readonly storage: 'ok' | 'failing';
   /** The node to which this browser is connected. */
   readonly node: string | null;
+  /** The region of that node, if it has one. */
+  readonly region: string | null;
   readonly transport: 'webtransport' | 'websocket' | null;
   /** Number of writes in all tabs that no node has acknowledged yet. */
   readonly pending: number;

@@ -8,6 +8,7 @@
 import { Connection } from './connection.js';
 import { nextTask } from './observable.js';
 import { Parking } from './parking.js';
+import { LEVELS } from './regions.js';
 
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
@@ -18,7 +19,7 @@ const REJECTED_PAUSE_MS = 0.1;
 // Bytes of pages in one message to another tab. Copying them takes a few milliseconds.
 const SLICE_BYTES = 1 << 20;
 // Errors that another node may not have.
-const CUT_OFF = ['unavailable', 'not_serving', 'unknown'];
+const CUT_OFF = ['unavailable', 'not_serving', 'unknown', 'wrong_region'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
 export const TAB_PROTOCOL = 7;
 
@@ -57,11 +58,12 @@ export class Leader {
   // The key and the write of the inbox that the engine takes now.
   #taking;
   #changed = unchanged();
-  status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
+  status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, region: null, transport: null, pending: 0, problem: null };
 
   // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)` and `resign()`. `options`: urls, transport, token.
   constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
+    if (options.level) engine.level(LEVELS.indexOf(options.level));
     this.#store = store;
     this.#term = term;
     this.#parking = new Parking(JSON.parse(engine.keyspaces()), {
@@ -382,7 +384,7 @@ export class Leader {
 
   delayed(code, text) {
     this.#problems.write = text;
-    if (CUT_OFF.includes(code)) this.#connection.troubled();
+    if (CUT_OFF.includes(code)) this.#connection.troubled(code, text);
   }
 
   changed(keyspace, name, key) {
@@ -406,7 +408,7 @@ export class Leader {
     if (code === 'forbidden') this.#parking.wait(keyspace, name, true);
     // The message quotes the stable name of the limit (`RequestError::Limit`).
     const isFull = code === 'overloaded' || (code === 'limit' && text.includes('`watches`'));
-    if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled();
+    if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled(code, text);
     if (!text || text.startsWith('quota `rate`')) return;
     // The state first, so that the caller of `sync` finds it.
     this.#report();
@@ -427,6 +429,7 @@ export class Leader {
   }
 
   responded(requestId, code, text) {
+    if (code === 'wrong_region') this.#connection.troubled(code, text);
     // Not at once, because the other actions of this call come first.
     if (this.#parking.isOwn(requestId)) queueMicrotask(() => this.#isStopped || this.#parking.responded(requestId, code, text));
     // The tab may have asked for a keyspace, so the response includes all keyspaces.

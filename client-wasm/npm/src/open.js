@@ -6,14 +6,16 @@ import { ShoalError } from './errors.js';
 import { originsOf } from './http.js';
 import { isText } from './json.js';
 import { load } from './module.js';
+import { LEVELS } from './regions.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore, openStore } from './store.js';
 import { claims, tokensOf } from './token.js';
 
 export function open(options = {}) {
-  const { nodes = globalThis.location?.origin, storage, wasm, signal, transport, webSocket = globalThis.WebSocket } = options;
+  const { nodes = globalThis.location?.origin, storage, wasm, signal, region, failover, level, transport, webSocket = globalThis.WebSocket } = options;
   const urls = originsOf(nodes);
   if (urls.length === 0) throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
+  if (!LEVELS.includes(level)) throw new ShoalError('config', '`level` must be local, global or each');
   signal?.throwIfAborted();
 
   const { token, account: given = isText(token) ? { sub: token.slice(-8), ...claims(token) } : undefined } = options;
@@ -26,7 +28,7 @@ export function open(options = {}) {
   const loading = load(wasm);
   // Only the tab that leads needs the module, and reports its failure.
   loading.catch(() => {});
-  const settings = { urls, transport, webSocket, loading, hasUser: iss, token: tokensOf({ iss, sub }, sub && token) };
+  const settings = { urls, region, failover, level, transport, webSocket, loading, hasUser: iss, token: tokensOf({ iss, sub }, sub && token) };
   const shoal = new Shoal(name, settings, storage === 'memory' ? new MemoryStore() : openStore(name));
   signal?.addEventListener('abort', () => shoal.close());
   return shoal;

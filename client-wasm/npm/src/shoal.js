@@ -4,7 +4,7 @@
 // engine decides (`leader.js`). Handles read from the mirror at once, and write through it. Types and their
 // documentation: index.d.ts.
 
-import { collections, keyspaces, pathOf, request } from './http.js';
+import { collections, keyspaces, originsOf, pathOf, request } from './http.js';
 import { Engine } from './engine.js';
 import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
@@ -54,7 +54,7 @@ export class Shoal extends Observable {
   // Whether the leading tab has sent the collections that this tab asked for.
   #isTold = false;
   #store;
-  #status = { state: 'connecting', auth: 'unknown', user: null, storage: 'ok', node: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
+  #status = { state: 'connecting', auth: 'unknown', user: null, storage: 'ok', node: null, region: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
   // What is stored beside the replica: `cluster`, the `urls` by which pages have named it, `user` and `groups`.
   #saved = { cluster: { nodes: [] } };
   #name;
@@ -149,7 +149,11 @@ export class Shoal extends Observable {
     // The stored addresses may be those of a cluster that this page does not mean.
     if (this.#hasNewNodes()) this.#saved.cluster = { ...cluster, nodes: [] };
     const urls = [...this.#options.urls, ...addresses(this.#saved.cluster)].map((url) => new URL(url).origin);
-    this.http.urls.splice(0, Infinity, ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]));
+    const all = [...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls])];
+    // Queries go to the region of the connection, which has this browser's writes.
+    const far = originsOf(addresses({ nodes: cluster.nodes.filter(({ region }) => cluster.region && region !== cluster.region) }));
+    const [first, last] = [false, true].map((is) => all.filter((url) => far.includes(url) === is));
+    this.http.urls.splice(0, Infinity, ...first, ...(this.#options.failover === false ? [] : last));
     this.#tell({ user });
   }
 
@@ -340,7 +344,7 @@ export class Shoal extends Observable {
     const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have the collection');
     try {
       this.http.check();
-      const path = pathOf('query', keyspace, ...(collection ? [collection] : []));
+      const path = pathOf('query', keyspace, ...(collection ? [collection] : [])) + (this.#options.level ? `?level=${this.#options.level}` : '');
       return await (this.#options.query?.(keyspace, collection, query) ?? request(this.http, path, signal, 'POST', query));
     } catch (error) {
       throw error?.code === 'offline' ? offline : error;

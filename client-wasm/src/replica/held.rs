@@ -69,6 +69,8 @@ pub(super) struct Held {
     pub(super) pages: Pages,
     /// Objects of collections that are not held, the oldest first.
     fetched: Vec<(Place, Seen)>,
+    /// The contexts of the latest acknowledged writes to keyspaces with regions, the oldest first. Another region may lack them.
+    pub(super) written: Vec<(Place, EncodedContext)>,
     /// The last object that was decoded, with its bytes. One write needs its row several times.
     decoded: RefCell<(Bytes, Object)>,
 }
@@ -162,6 +164,17 @@ impl Held {
         self.pages.set(place, Some([&place.key, object, &tagged]));
     }
 
+    /// Replaces the context of the latest write to a place.
+    pub(super) fn set_written(&mut self, place: &Place, context: Option<&EncodedContext>) {
+        let known = self.written.iter().position(|(known, _)| known == place);
+        if known.is_some() || self.written.len() > WRITTEN_MAX {
+            self.written.remove(known.unwrap_or(0));
+        }
+        if let Some(context) = context {
+            self.written.push((place.clone(), context.clone()));
+        }
+    }
+
     /// Drops a collection.
     pub(super) fn release(&mut self, collection: &Collection) {
         self.collections.remove(collection);
@@ -214,5 +227,7 @@ const VERBATIM: u8 = 2;
 
 /// Most objects kept from collections that are not held: as many as a large page reads.
 const FETCHED_MAX: usize = 1_000;
+/// Keys whose latest write is remembered. Each can cost a read after a listing. Guess.
+const WRITTEN_MAX: usize = 256;
 /// Pause before another subscription. Guess.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);

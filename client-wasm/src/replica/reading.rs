@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::causality::Context;
+use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{KeyspaceInfo, SessionGrant};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Object, Operation};
@@ -86,16 +86,29 @@ impl Replica {
         self.held.held_keys(collection)
     }
 
-    /// Returns the keys of a collection with counters that the session has added to.
+    /// Returns the keys of a collection with counters that the session has added to, or with writes that a region may lack.
     #[must_use]
-    pub fn counter_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
+    pub fn own_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
         if let Some(session) = &self.minter.session {
             for place in session.counter_places().filter(|place| collection.has(place)) {
                 keys.insert(place.key.clone());
             }
         }
+        for (place, _) in self.held.written.iter().filter(|(place, _)| collection.has(place)) {
+            keys.insert(place.key.clone());
+        }
         keys
+    }
+
+    /// Returns the context of the latest write to a place, if a region may lack it.
+    pub(crate) fn own_write(&self, place: &Place) -> Option<EncodedContext> {
+        self.held.written.iter().find(|(known, _)| known == place).map(|(_, context)| context.clone())
+    }
+
+    /// Lets reads go on without that write.
+    pub(crate) fn forget_own_write(&mut self, place: &Place) {
+        self.held.set_written(place, None);
     }
 
     /// Returns the keyspaces that were looked up.

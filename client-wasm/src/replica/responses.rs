@@ -101,6 +101,9 @@ impl Replica {
         let Ok(delta) = Object::decode_shared(delta) else { return self.give_up(id, Failure::Uncertain, out) };
 
         self.held.merge(&place, &delta, &written.context, None);
+        if written.fallbacks == 0 && self.keyspace(place.keyspace).is_some_and(|info| info.area.is_some()) {
+            self.held.set_written(&place, Some(&written.context));
+        }
         self.journal.note(Record::Entry(id));
         self.journal.note(Record::Identity);
         self.delivery.forget(id);
@@ -121,7 +124,7 @@ impl Replica {
         if error.may_have_happened() {
             self.delivery.doubt(id);
         }
-        if matches!(error, RequestError::Unavailable { .. }) {
+        if matches!(error, RequestError::Unavailable { .. } | RequestError::WrongRegion { .. }) {
             self.stall(id);
         }
         let is_replaced = matches!(&error, RequestError::KeyspaceGone { id } if self.keyspace(*id).is_none());
@@ -309,10 +312,10 @@ impl Replica {
 }
 
 /// Returns whether the same write may be accepted later. A full disk can get space again, and an offline write can
-/// be sent nowhere else. A node may not have heard of a new keyspace yet.
+/// be sent nowhere else. A node may not have heard of a new keyspace yet. The host leaves a wrong region.
 fn is_passing(error: &RequestError) -> bool {
     let is_unheard_of = matches!(error, RequestError::KeyspaceGone { .. });
-    error.is_retryable() || is_unheard_of || *error == RequestError::DiskFull
+    error.is_retryable() || is_unheard_of || matches!(error, RequestError::DiskFull | RequestError::WrongRegion { .. })
 }
 
 /// Returns whether a write was refused for gaps, which usually close when earlier writes arrive.

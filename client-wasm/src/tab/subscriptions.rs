@@ -74,11 +74,11 @@ impl Tab {
     }
 
     fn begin_listing(&mut self, collection: &Collection) {
-        let (held, counters) = (self.replica.held_keys(collection), self.replica.counter_keys(collection));
+        let (held, own) = (self.replica.held_keys(collection), self.replica.own_keys(collection));
         if let Some(subscription) = self.subscription(collection) {
             // Only held keys can turn out to be gone. Without any, the listing can be interrupted and continue from its cursor.
             subscription.unnamed = (!held.is_empty()).then_some(held);
-            subscription.to_read = counters;
+            subscription.to_read = own;
         }
     }
 

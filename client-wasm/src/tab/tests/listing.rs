@@ -2,6 +2,7 @@
 
 use shoal_protocol::client::Written;
 use shoal_protocol::object::merge;
+use shoal_protocol::region::Area;
 
 use super::*;
 
@@ -68,4 +69,23 @@ fn an_own_key_that_was_deleted_before_a_watch_reported_it_is_gone_after_a_new_li
     rig.changes(vec![], None);
     rig.list(vec![row("a", 1)]);
     assert_eq!(rig.view("own"), Some(View::Absent));
+}
+
+#[test]
+fn an_own_write_stays_visible_in_a_region_that_lacks_it() {
+    let mut rig = Rig::holding();
+    let mut info = rig.tab.replica().keyspaces().next().unwrap().clone();
+    info.area = Some(Area::new("app", ["eu", "us"]));
+    rig.act(|tab, out| tab.handle(now(), Input::Keyspace(info.clone()), out));
+    rig.write_acked(WriteId(1), "b", Operation::Enable);
+    let written = rig.view("b");
+    assert_ne!(written, Some(View::Absent));
+
+    rig.changes(vec![], None);
+    rig.list(vec![row("a", 1)]);
+    rig.show(&Object::default());
+    assert_eq!(rig.view("b"), written);
+
+    rig.act(|tab, out| tab.fetch(5, place("b"), out));
+    assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some()));
 }

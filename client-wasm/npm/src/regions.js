@@ -1,0 +1,75 @@
+// Chooses the region of the leading tab's connection. A cluster that names none has the one region `undefined`.
+//
+// Shape: the *home* is the named region, or the one that responds first. The connection stays in its region as long as that
+// serves it, and returns home after a healthy minute. Source: docs/design/regions.md#clients
+
+import { ShoalError } from './errors.js';
+import { addresses, dial, discover } from './link.js';
+
+export const LEVELS = [undefined, 'local', 'global', 'each'];
+export const CHECK_EVERY_MS = 10_000;
+const HEALTHY_CHECKS = 6;
+// A node that describes the cluster within this time is near enough.
+const NEAR_MS = 30;
+
+const partIn = (cluster, name) => ({ ...cluster, nodes: cluster.nodes.filter(({ region }) => region === name) });
+
+export class Regions {
+  current;
+  #home;
+  #options;
+  // The regions that were left, the latest last, and those that have refused a confined keyspace.
+  #left = [];
+  #wrong = new Set();
+  #healthyCount = 0;
+
+  constructor(options) {
+    this.#options = options;
+    this.current = this.#home = options.region;
+  }
+
+  // Opens a link in the best region that can be reached. `cluster` has arrived after `ms`.
+  async dial(cluster, ms, avoided) {
+    const all = new Set(cluster.nodes.map(({ region }) => region));
+    this.#home ??= (all.size > 1 && ms > NEAR_MS ? await discover(addresses(cluster), cluster.cluster).catch(() => cluster) : cluster).nodes[0]?.region;
+    const order = this.#options.failover === false ? [this.#home] : [...new Set([this.current, this.#home, ...all])];
+    let problem = new ShoalError('offline', `the cluster has no region ${this.#home}`);
+    for (const region of order.filter((one) => all.has(one)).sort((a, b) => this.#left.indexOf(a) - this.#left.indexOf(b))) {
+      try {
+        const link = await dial(partIn(cluster, region), this.#options, avoided);
+        this.current = region;
+        return link;
+      } catch (error) {
+        problem = error;
+      }
+    }
+    throw problem;
+  }
+
+  // Lets the next link try the current region last.
+  leave() {
+    this.#left = [...this.#left.filter((one) => one !== this.current), this.current];
+  }
+
+  // Notes `wrong_region`, whose message names a right one. Returns true the first time in each region.
+  refused(message) {
+    if (this.#options.failover === false) return false;
+    this.leave();
+    if (this.#wrong.has(this.current)) return false;
+    this.#wrong.add(this.current);
+    this.#home = /`(.*)`/.exec(message)?.[1];
+    return true;
+  }
+
+  // Checks whether most nodes at home are alive. Returns true if it is time to connect there again.
+  async mayReturn(cluster) {
+    const home = this.#home;
+    const isAway = home && home !== this.current && !this.#wrong.has(home);
+    const found = isAway && (await discover(addresses(partIn(cluster, home)), cluster.cluster).catch(() => {}));
+    const nodes = found ? partIn(found, home).nodes : [];
+    this.#healthyCount = 2 * nodes.filter(({ alive }) => alive).length > nodes.length ? this.#healthyCount + 1 : 0;
+    if (this.#healthyCount <= HEALTHY_CHECKS) return false;
+    [this.current, this.#left, this.#healthyCount] = [home, [...this.#wrong], 0];
+    return true;
+  }
+}
