@@ -7,6 +7,7 @@ from ._documents import Document, Index, Projection
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._lease import Lease
 from ._pages import Page
+from ._regions import Level
 
 __all__ = [
     "Address",
@@ -21,6 +22,7 @@ __all__ = [
     "Index",
     "Keyspace",
     "Lease",
+    "Level",
     "Operation",
     "Page",
     "PendingWrite",

@@ -22,6 +22,7 @@ import httpx
 from ._data import Json, Keyspace, Written, decode_json
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._pin import NODE_NAME, PinnedCa, parse_cluster_url
+from ._regions import Regions
 
 T = TypeVar("T")
 
@@ -47,6 +48,9 @@ SESSION_SECONDS = 24 * 3600
 SESSION_KEYS_MAX = 65_536
 #: The settings of a keyspace are fetched again after this time, because another one may have taken its name.
 SETTINGS_SECONDS = 60
+#: Longest wait for the round trips of all nodes, and the time between two checks of the nodes that have failed.
+MEASURE_SECONDS = 1.5
+CHECK_SECONDS = 10
 
 
 @dataclass(frozen=True)
@@ -64,6 +68,13 @@ class Request:
     lease_seconds: float | None = None
     #: Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
     can_fall_back: bool = False
+    #: The address that chooses the region of a batch.
+    first_address: str = ""
+
+    @property
+    def address(self) -> str:
+        """The address of the data that the request carries; empty if it has none."""
+        return self.path.partition("/")[2] if self.path.startswith(("data/", "query/")) else self.first_address
 
     def again(self) -> Request:
         """Returns the request for a new connection. If a NAT has dropped one idle connection, it has probably dropped all."""
@@ -137,7 +148,7 @@ class Session:
 class Cluster:
     """The nodes of a client, and its session."""
 
-    def __init__(self, urls: str | Sequence[str], token: str | None, timeout: float) -> None:
+    def __init__(self, urls: str | Sequence[str], token: str | None, timeout: float, region: str | None = None, failover: bool = True) -> None:
         self.pin: PinnedCa | None = None
         if isinstance(urls, str) and urls.startswith("shoal://"):
             urls, self.pin = parse_cluster_url(urls)
@@ -149,6 +160,9 @@ class Cluster:
         if token and not re.fullmatch(r"[!-~]+", token.strip()):
             raise ShoalError("config", "invalid token: it must be one word of ASCII characters")
         self.headers = {"Authorization": f"Bearer {token.strip()}"} if token else {}
+        if region is not None and not (isinstance(region, str) and re.fullmatch("[a-z0-9_-]{1,64}", region)):
+            raise ShoalError("config", f"invalid region {region!r}: use 1 to 64 of a-z 0-9 _ -")
+        self.regions, self.check_at = Regions(region, failover), 0.0
         self.timeout = timeout
         self.node = random.randrange(len(self.urls))
         self.settings: dict[str, tuple[float, Json]] = {}
@@ -178,8 +192,8 @@ class Cluster:
             raise ShoalError("config", f"invalid request: {error}") from error
 
     def may_go_on(self, error: ShoalError, failures_count: int) -> bool:
-        """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts."""
-        return is_retryable(error) or error.code == "untrusted" and failures_count < len(self.urls)
+        """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts, or another region."""
+        return is_retryable(error) or error.code in ("untrusted", "wrong_region") and failures_count < len(self.urls)
 
     def pause_after(self, node: int, failures_count: int) -> float:
         """Turns to the node after this one. Returns how long to wait: not at all until each node was tried."""
@@ -187,26 +201,88 @@ class Cluster:
         rounds = failures_count // len(self.urls)
         return random.uniform(0, min(PAUSE_FIRST_SECONDS * 2 ** min(rounds, 10), PAUSE_MAX_SECONDS)) if rounds else 0
 
+    def choose(self, address: str, failed: Sequence[int]) -> int:
+        """Returns the node for the next attempt of a request."""
+        if not self.regions.are_named:
+            return self.node
+        first, count = self.node, len(self.urls)
+        settings = self.settings.get(address.split("/")[0], (0, {}))[1]
+        return self.regions.choose([(first + step) % count for step in range(count)], settings, failed)
+
+    def locate(self, address: str, deadline: float) -> Call[None]:
+        """Learns the regions of the nodes and of a keyspace, if there are regions. Only the first measurement is waited for."""
+        if not self.regions.are_named:
+            return
+        if self.check_at <= time.monotonic():
+            release = yield from hold("regions", deadline)
+            if self.check_at <= (now := time.monotonic()):
+                pending = {*range(len(self.urls))} - {*self.regions.measured}
+                for node in [*pending]:
+                    yield Start(self.measure(node, pending))
+                for region in filter(self.regions.is_left, [*self.regions.left_until]):
+                    yield Start(self.check(region))
+                while pending and not self.check_at and time.monotonic() < min(now + MEASURE_SECONDS, (now + deadline) / 2):
+                    yield Sleep(PAUSE_FIRST_SECONDS)
+                self.check_at = now + CHECK_SECONDS
+                self.regions.rank()
+            release()
+        if address:
+            yield from self.settings_of(address, deadline)
+
+    def measure(self, node: int, pending: set[int]) -> Call[None]:
+        """Notes the region and the round trip of a node. The first of two requests opens the connection."""
+        for _ in range(2):
+            began = time.monotonic()
+            response = yield Send(self.prepare(Request("GET", "/healthz"), node, MEASURE_SECONDS))
+            if isinstance(response, httpx.RequestError) or "Shoal-Region" not in response.headers:
+                break
+            self.regions.measured[node] = response.headers["Shoal-Region"], time.monotonic() - began
+        pending.discard(node)
+
+    def check(self, region: str) -> Call[None]:
+        """Delays the return to a region unless one of its nodes is ready."""
+        for node in range(len(self.urls)):
+            if self.regions.of(node) == region:
+                response = yield Send(self.prepare(Request("GET", "/readyz"), node, MEASURE_SECONDS))
+                if isinstance(response, httpx.Response) and response.is_success:
+                    return
+        self.regions.leave(region)
+
     def request(self, request: Request, deadline: float, read: Callable[[Any], T], may_be_stored: bool = False) -> Call[T]:
         """Sends a request to one node after the other, until an `attempt` succeeds."""
-        failures_count = 0
+        failed: list[int] = []
+        was_located = self.regions.are_named
+        if not request.lease_seconds:
+            yield from self.locate(request.address, deadline)
         error = ShoalError("timeout", "no response before the deadline")
         while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
                 release()
                 break
-            node, seconds = self.node, min(seconds, ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout))
+            try:
+                node = self.choose(request.address, failed)
+            except ShoalError as refusal:
+                error = refusal
+                release()
+                break
+            seconds = min(seconds, ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout))
             failure = None
             if request.repeat == "counts_again":
                 failure = yield from self.probe(request, node, seconds)
                 seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
             result = failure or (yield from self.attempt(request, node, seconds, read))
             release()
+            if self.regions.are_named and not was_located and request.address and request.repeat == "reads":
+                # The client's first response has named a region, which may not be the right one.
+                return (yield from self.request(request, deadline, read))
             if not isinstance(result, Failure):
+                self.regions.served(node, failed)
                 return result
 
             failure, request = result, request if result.error.problem else request.again()
-            error, failures_count = failure.error, failures_count + 1
+            failed.append(node)
+            error, failures_count = failure.error, len(failed)
+            self.regions.note(request.address, error.problem, is_write=False)
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
             if error.code in UNMET or request.can_fall_back and error.code == "unavailable":
                 raise error
@@ -232,14 +308,18 @@ class Cluster:
         if request.path.startswith(("data/", "query/", "batch")):
             request = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
         response = yield Send(self.prepare(request, node, seconds))
+        if isinstance(response, httpx.Response) and "Shoal-Region" in response.headers:
+            self.regions.are_named = True
         if failure := Failure.of(response):
             return failure
         try:
             document = decode_json(response.content)
             if request.path.startswith("query/") and not document["complete"]:
                 return Failure(ShoalError("limit", "a row is too large to be read"))
-            context = response.headers.get("Shoal-Context")
-            return read({**document, "context": context} if context else document)
+            if context := response.headers.get("Shoal-Context"):
+                document = {**document, "context": context}
+                self.regions.note(request.address, document, request.repeat != "reads")
+            return read(document)
         except MALFORMED:
             return Failure.foreign(response)
 

@@ -31,6 +31,9 @@ class Client(Methods):
 
     `timeout` is the longest duration of a call in seconds, retries included.
 
+    If the URLs lead to several regions, the client uses `region`, or else the nearest one that stores the keyspace. It moves to the
+    next one when that fails, unless `failover` is false, and returns after a healthy minute.
+
     `urls` can also name nodes or proxies, as in `"https://n1:7400,https://n2:7400"`. The rest applies only to such URLs.
     `ca` is the file that `shoal connect-info --ca` prints.
     The proxies of the environment are used, except for loopback addresses and for `http://` with a token. A `transport` replaces the
@@ -44,9 +47,11 @@ class Client(Methods):
         token: str | None = None,
         ca: str | os.PathLike[str] | None = None,
         timeout: float = 10,
+        region: str | None = None,
+        failover: bool = True,
         transport: httpx.BaseTransport | None = None,
     ) -> None:
-        self._cluster = Cluster(urls, token, timeout)
+        self._cluster = Cluster(urls, token, timeout, region, failover)
         self._options = pool_options(self._cluster, ca, transport)
         self._open()
 
@@ -70,6 +75,7 @@ class Client(Methods):
         `keyspace_gone` if the keyspace is dropped, and `limit` if no node has capacity for another watch.
         """
         watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position)
+        self._run(self._cluster.locate(watch.address, self._cluster.deadline()))
         while True:
             self._follow_fork()
             try:
@@ -188,9 +194,11 @@ class AsyncClient(Methods):
         token: str | None = None,
         ca: str | os.PathLike[str] | None = None,
         timeout: float = 10,
+        region: str | None = None,
+        failover: bool = True,
         transport: httpx.AsyncBaseTransport | None = None,
     ) -> None:
-        self._cluster = Cluster(urls, token, timeout)
+        self._cluster = Cluster(urls, token, timeout, region, failover)
         self._options = pool_options(self._cluster, ca, transport)
         self._pid = os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -213,6 +221,7 @@ class AsyncClient(Methods):
     async def watch(self, address: Address | str, *, position: str | None = None) -> AsyncGenerator[Change, None]:
         """The same as `Client.watch`, for `async for`."""
         watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position)
+        await self._run(self._cluster.locate(watch.address, self._cluster.deadline()))
         while True:
             self._follow_loop()
             try:

@@ -17,6 +17,7 @@ from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
 from ._pages import Pages, key_range, scanning
 from ._queries import Queries
+from ._regions import Level
 
 T = TypeVar("T")
 Conflict = Literal["siblings", "lww", "delete_wins"]
@@ -29,7 +30,7 @@ CLEAR_KEYS_MAX = 500
 
 
 class Methods(Queries):
-    """Each method raises `ShoalError`. `r` and `w` replace the quorums of the keyspace, and `expires_in` is in seconds.
+    """Each method raises `ShoalError`. `r`, `w` and `level` replace the settings of the keyspace, and `expires_in` is in seconds.
 
     A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the read `after`, or else the keyspace's `ttl`.
     """
@@ -37,13 +38,13 @@ class Methods(Queries):
     _awaits = False
 
     @method
-    def get_document(self, address: Address | str, *, r: int | None = None) -> Call[Document | None]:
+    def get_document(self, address: Address | str, *, r: int | None = None, level: Level | None = None) -> Call[Document | None]:
         """Reads a key as plain JSON; `None` if it is absent."""
 
         def read(row: Json) -> Document | None:
             return None if row.get("code") == "not_found" else Document.of(row)
 
-        request = Request("GET", f"data/{Address.path_of(address)}", {"as": "document", "r": r})
+        request = self._get(address, {"as": "document", "r": r, "level": level})
         return self._cluster.request(request, self._cluster.deadline(), read)
 
     @method
@@ -57,13 +58,15 @@ class Methods(Queries):
         expires_at: float | None = None,
         w: int | None = None,
         fence: int | None = None,
+        level: Level | None = None,
     ) -> Call[Written]:
         """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen, or else the present content.
 
         Later patches can add to its integers and lists. With `after`, it raises `counter_changed` if it cannot tell which additions were read.
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        return self._change(address, Operation({"document": value}), after, {**_expiry(expires_in, expires_at), "w": w}, fence)
+        operation = Operation({"document": value})
+        return self._change(address, operation, after, {**_expiry(expires_in, expires_at), "w": w, "level": level}, fence)
 
     @method
     def patch(
@@ -77,6 +80,7 @@ class Methods(Queries):
         expires_at: float | None = None,
         w: int | None = None,
         fence: int | None = None,
+        level: Level | None = None,
     ) -> Call[Written]:
         """Changes up to 256 fields of a document in one write, which counts once as that of `apply` does.
 
@@ -89,12 +93,12 @@ class Methods(Queries):
         """
         condition = {} if where is None else {"where": where}
         operation = Operation({"patch": encode_patch(changes), **condition})
-        return self._change(address, operation, after, {**_expiry(expires_in, expires_at), "w": w}, fence)
+        return self._change(address, operation, after, {**_expiry(expires_in, expires_at), "w": w, "level": level}, fence)
 
     @method
-    def get(self, address: Address | str, *, r: int | None = None) -> Call[Entry]:
+    def get(self, address: Address | str, *, r: int | None = None, level: Level | None = None) -> Call[Entry]:
         """Reads a key. An absent key is not an error, but an entry that `is_absent`."""
-        return self._read(address, self._cluster.deadline(), r)
+        return self._read(address, self._cluster.deadline(), r, level)
 
     @method
     def put(
@@ -108,6 +112,7 @@ class Methods(Queries):
         expires_at: float | None = None,
         w: int | None = None,
         fence: int | None = None,
+        level: Level | None = None,
     ) -> Call[Written]:
         """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value.
 
@@ -119,15 +124,21 @@ class Methods(Queries):
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
         if conflict is not None:
-            seen = after or ((yield from self._read_before_write(address, deadline, w)) if conflict == "siblings" else seen)
+            seen = after or ((yield from self._read_before_write(address, deadline, w, level)) if conflict == "siblings" else seen)
         if after and expires_in is None and expires_at is None:
             expires_at = after.expires_at
-        request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w})
+        request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w, "level": level})
         return (yield from self._cluster.write(_with_terms(request, after if conflict is None else None, fence), deadline))
 
     @method
     def update(
-        self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None, w: int | None = None
+        self,
+        address: Address | str,
+        merge: Callable[[list[Any]], Any],
+        *,
+        expires_in: int | None = None,
+        w: int | None = None,
+        level: Level | None = None,
     ) -> Call[Written]:
         """Reads the siblings of a register, and replaces them by the result of `merge`. Without `expires_in` it keeps their `expires_at`.
 
@@ -140,9 +151,11 @@ class Methods(Queries):
         # Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
         may_be_weak = conflict == "siblings" or not is_consistent and w is not None
         while True:
-            seen = yield from (self._read_before_write(address, deadline, w) if may_be_weak else self._read(address, deadline))
+            seen = yield from (
+                self._read_before_write(address, deadline, w, level) if may_be_weak else self._read(address, deadline, None, level)
+            )
             replaced = Entry([]) if is_consistent else seen
-            parameters = {**_expiry(expires_in, seen.expires_at if expires_in is None else None), "w": w}
+            parameters = {**_expiry(expires_in, seen.expires_at if expires_in is None else None), "w": w, "level": level}
             types = [value["content_type"] for one in seen.documents for value in one.get("values", []) if "content_type" in value]
             request = _put(address, merge(seen.siblings), replaced, types[-1] if types else "application/octet-stream", parameters)
             try:
@@ -154,13 +167,19 @@ class Methods(Queries):
 
     @method
     def delete(
-        self, address: Address | str, *, after: Entry | Document | None = None, w: int | None = None, fence: int | None = None
+        self,
+        address: Address | str,
+        *,
+        after: Entry | Document | None = None,
+        w: int | None = None,
+        fence: int | None = None,
+        level: Level | None = None,
     ) -> Call[Written]:
         """Removes what the read `after` has seen (but see `Operation.after`), or else all that a read would show.
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        return self._change(address, Operation.delete(), after, {"w": w}, fence)
+        return self._change(address, Operation.delete(), after, {"w": w, "level": level}, fence)
 
     @method
     def create(self, address: Address | str, value: Any) -> Call[int]:
@@ -194,9 +213,10 @@ class Methods(Queries):
         expires_in: int | None = None,
         w: int | None = None,
         quorum: Quorum | None = None,
+        level: Level | None = None,
     ) -> Call[Written]:
         """Applies an operation. It counts once, however often the client has to send it, unless the result says `at_least_once`."""
-        request = _post(address, operation, {"expires_in": expires_in, "w": w, "quorum": quorum})
+        request = _post(address, operation, {"expires_in": expires_in, "w": w, "level": level, "quorum": quorum})
         deadline = yield from self._wait_for_key(address)
         return (yield from self._cluster.write(request, deadline))
 
@@ -206,14 +226,14 @@ class Methods(Queries):
         return self._cluster.send(write, self._cluster.deadline(), may_be_stored=True)
 
     @method
-    def get_many(self, addresses: Sequence[Address | str]) -> Call[list[Entry | ShoalError]]:
+    def get_many(self, addresses: Sequence[Address | str], *, level: Level | None = None) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
-        items = [{"at": Address.path_of(address), "get": True} for address in addresses]
-        return self._batch(items, "reads", lambda one: Entry.of_response(one.get("record", one)))
+        items = [{"at": at, "get": True, **self._cluster.regions.own_write(at, "context")} for at in map(Address.path_of, addresses)]
+        return self._batch(items, "reads", lambda one: Entry.of_response(one.get("record", one)), level=level)
 
     @method
     def apply_many(
-        self, operations: Sequence[tuple[Address | str, Operation]], *, w: int | None = None
+        self, operations: Sequence[tuple[Address | str, Operation]], *, w: int | None = None, level: Level | None = None
     ) -> Call[list[Written | ShoalError]]:
         """Applies up to 1,000 independent operations with one request. Returns an acknowledgement or an error for each.
 
@@ -221,7 +241,7 @@ class Methods(Queries):
         """
         items = [{"at": Address.path_of(address), **operation._members()} for address, operation in operations]
         deadline = self._cluster.deadline()
-        results = yield from self._batch(items, "counts_again", _written, w)
+        results = yield from self._batch(items, "counts_again", _written, w, level)
         for at, result in enumerate(results):
             if isinstance(result, Written) and result.version is not None:
                 # The write is stored, also if the size of its majority cannot be fetched.
@@ -252,13 +272,16 @@ class Methods(Queries):
         return [replace(size, weak=weak) for size in sizes]
 
     @method
-    def clear(self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False, w: int | None = None) -> Call[int]:
+    def clear(
+        self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False, w: int | None = None, level: Level | None = None
+    ) -> Call[int]:
         """Deletes the keys of a collection or keyspace, or those with a prefix, and returns their number. `dry_run` only counts them.
 
         After an error some keys may be deleted; call it again to delete the rest. Listing the keys needs a read quorum, whatever `w` is.
         """
         keyspace = Address.path_of(address).split("/")[0]
-        pages = Pages(self._cluster, scanning(address, keys=True, **key_range(prefix, None, None)), Entry.of_response, None, None)
+        listing = scanning(address, keys=True, level=level, **key_range(prefix, None, None))
+        pages = Pages(self._cluster, listing, Entry.of_response, None, None)
         count = 0
         while pages.has_more:
             page = yield from pages.next(CLEAR_KEYS_MAX)
@@ -266,14 +289,14 @@ class Methods(Queries):
                 raise ShoalError("limit", "a row is too large to be read")
             count += len(page.rows)
             keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in page.rows]
-            yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys], w)
+            yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys], w, level)
         return count
 
-    def _delete_all(self, items: list[Json], w: int | None) -> Call[None]:
+    def _delete_all(self, items: list[Json], w: int | None, level: Level | None = None) -> Call[None]:
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
-            results = yield from self._batch(items, "counts_again", _written, w)
+            results = yield from self._batch(items, "counts_again", _written, w, level)
             refused = [(item, result) for item, result in zip(items, results) if isinstance(result, ShoalError)]
             if len(refused) < len(items):
                 deadline = self._cluster.deadline()
@@ -288,7 +311,7 @@ class Methods(Queries):
     def create_keyspace(self, /, name: str, *, conflict: Conflict | None = None, consistent: bool = False, **settings: Any) -> Call[None]:
         """Creates a keyspace, or raises `keyspace_exists`. It needs either `conflict` or `consistent=True`.
 
-        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max` and `no_dictionary`.
+        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max`, `no_dictionary`, `regions`, `confined`, `area` and `level`.
         """
         kind = {"consistent": consistent, **({"conflict": conflict} if conflict else {})}
         return self._change_keyspace("PUT", name, encode_json({**kind, **settings}))
@@ -323,39 +346,56 @@ class Methods(Queries):
         operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
         return self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline(), itemgetter(wanted))
 
-    def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
-        return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline, Entry.of_response)
+    def _read(self, address: Address | str, deadline: float, r: int | None = None, level: Level | None = None) -> Call[Entry]:
+        return self._cluster.request(self._get(address, {"r": r, "level": level}), deadline, Entry.of_response)
 
-    def _read_before_write(self, address: Address | str, deadline: float, w: int | None) -> Call[Entry]:
+    def _read_before_write(self, address: Address | str, deadline: float, w: int | None, level: Level | None = None) -> Call[Entry]:
         """A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time."""
         settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
         usual = settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]
         is_relaxed = settings.get("quorum") == "sloppy" or (w or settings["w"]) == 1 or (w or usual) < usual
-        if not is_relaxed:
-            return (yield from self._read(address, deadline))
-        request = Request("GET", f"data/{Address.path_of(address)}", can_fall_back=True)
+        request = replace(self._get(address, {"level": level}), can_fall_back=is_relaxed)
         try:
-            return (yield from self._cluster.request(request, (time.monotonic() + deadline) / 2, Entry.of_response))
+            until = (time.monotonic() + deadline) / 2 if is_relaxed else deadline
+            return (yield from self._cluster.request(request, until, Entry.of_response))
         except ShoalError as error:
-            if not is_retryable(error):
+            # After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
+            if not (is_relaxed and is_retryable(error) or error.code == "stale" and settings.get("conflict") == "siblings"):
                 raise
-        return (yield from self._read(address, deadline, 1))
+        request = Request("GET", request.path, {"r": 1 if is_relaxed else None, "level": level})
+        return (yield from self._cluster.request(request, deadline, Entry.of_response))
+
+    def _get(self, address: Address | str, parameters: Json) -> Request:
+        """Returns a read that includes this client's latest write, in any region."""
+        path = Address.path_of(address)
+        return Request("GET", f"data/{path}", parameters, self._cluster.regions.own_write(path, "Shoal-Context"))
 
     def _batch(
-        self, items: list[Json], repeat: Literal["reads", "counts_again"], read: Callable[[Json], T], w: int | None = None
+        self,
+        items: list[Json],
+        repeat: Literal["reads", "counts_again"],
+        read: Callable[[Json], T],
+        w: int | None = None,
+        level: Level | None = None,
     ) -> Call[list[T | ShoalError]]:
         def read_all(responses: list[Json]) -> list[T | ShoalError]:
-            pairs = zip(items, responses, strict=True)
+            for item, one in zip(items, responses, strict=True):
+                self._cluster.regions.note(item["at"], one, repeat != "reads")
             successes = (None, "not_found") if repeat == "reads" else (None,)
-            return [read(one) if one.get("code") in successes else error_of(one) for _, one in pairs]
+            return [read(one) if one.get("code") in successes else error_of(one) for one in responses]
 
-        request = Request("POST", "batch", {"w": w}, body=encode_json(items), repeat=repeat)
-        return (yield from self._cluster.request(request, self._cluster.deadline(), read_all)) if items else []
+        if not items:
+            return []
+        request = Request("POST", "batch", {"w": w, "level": level}, body=encode_json(items), repeat=repeat, first_address=items[0]["at"])
+        return (yield from self._cluster.request(request, self._cluster.deadline(), read_all))
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
         yield from self._cluster.request(request, self._cluster.deadline(), Keyspace.of)
         self._cluster.settings[name] = (0, {})
+        for address in [*self._cluster.regions.written]:
+            if address.startswith(f"{name}/"):
+                self._cluster.regions.written.pop(address, None)
 
 
 def _written(response: Json) -> Written:

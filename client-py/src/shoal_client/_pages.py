@@ -81,6 +81,6 @@ def scanning(address: Address | str, **options: Any) -> Callable[[Json], Request
     return lambda paging: Request("GET", f"data/{Address.path_of(address)}/", {**options, **paging})
 
 
-def querying(address: Address | str, **options: Any) -> Callable[[Json], Request]:
+def querying(address: Address | str, level: object = None, **options: Any) -> Callable[[Json], Request]:
     """Returns the function that makes the requests of a query."""
-    return lambda paging: Request("POST", f"query/{Address.path_of(address)}", body=encode_json({**options, **paging}))
+    return lambda paging: Request("POST", f"query/{Address.path_of(address)}", {"level": level}, body=encode_json({**options, **paging}))

@@ -14,6 +14,7 @@ from ._data import Address, Entry, Json, each, encode_json
 from ._documents import Document, Index, Projection
 from ._errors import ShoalError
 from ._pages import Page, Pages, key_range, querying, scanning
+from ._regions import Level
 
 #: The pause between two looks at an index that is being built.
 BUILD_PAUSE_SECONDS = 0.25
@@ -35,12 +36,13 @@ class Queries:
         reverse: bool = False,
         limit: int | None = None,
         cursor: str | None = None,
+        level: Level | None = None,
     ) -> Pages[Entry]:
         """Yields up to `limit` entries, ordered by the bytes of their collections and keys.
 
         Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the `cursor` of a page, they follow that page.
         """
-        request = scanning(address, reverse=reverse, **key_range(prefix, from_, to))
+        request = scanning(address, level=level, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Entry.of_response, limit, cursor)
 
     @method
@@ -54,9 +56,10 @@ class Queries:
         reverse: bool = False,
         limit: int = 100,
         cursor: str | None = None,
+        level: Level | None = None,
     ) -> Call[Page[Entry]]:
         """Returns the entries of `scan` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
-        request = scanning(address, reverse=reverse, **key_range(prefix, from_, to))
+        request = scanning(address, level=level, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Entry.of_response, limit, cursor).fill()
 
     @generator
@@ -72,6 +75,7 @@ class Queries:
         reverse: bool = False,
         limit: int | None = None,
         cursor: str | None = None,
+        level: Level | None = None,
     ) -> Pages[Document]:
         """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a quorum read (docs/documents.md).
 
@@ -84,7 +88,7 @@ class Queries:
 
         Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many rows to sort.
         """
-        request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        request = querying(address, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Document.of, limit, cursor)
 
     @method
@@ -100,9 +104,10 @@ class Queries:
         reverse: bool = False,
         limit: int = 100,
         cursor: str | None = None,
+        level: Level | None = None,
     ) -> Call[Page[Document]]:
         """Returns the rows of `find` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
-        request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        request = querying(address, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Document.of, limit, cursor).fill()
 
     @generator
@@ -119,9 +124,11 @@ class Queries:
         reverse: bool = False,
         limit: int | None = None,
         cursor: str | None = None,
+        level: Level | None = None,
     ) -> Pages[Projection]:
         """Yields only some fields of the rows of `find`. `fields` is a path or up to 32, such as `["title", "customer.city"]`."""
-        request = querying(address, select=fields or [], where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        keys = key_range(prefix, from_, to)
+        request = querying(address, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
         return Pages(self._cluster, request, Projection.of, limit, cursor)
 
     @method
@@ -138,9 +145,11 @@ class Queries:
         reverse: bool = False,
         limit: int = 100,
         cursor: str | None = None,
+        level: Level | None = None,
     ) -> Call[Page[Projection]]:
         """Returns the rows of `select` with a cursor, as `find_page` does."""
-        request = querying(address, select=fields or [], where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        keys = key_range(prefix, from_, to)
+        request = querying(address, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
         return Pages(self._cluster, request, Projection.of, limit, cursor).fill()
 
     @method
@@ -152,9 +161,10 @@ class Queries:
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
+        level: Level | None = None,
     ) -> Call[int]:
         """Returns the number of rows that `find` would yield. The nodes read them, so its time grows with their number."""
-        return (yield from self._aggregate(address, where=where, **key_range(prefix, from_, to))).count
+        return (yield from self._aggregate(address, level=level, where=where, **key_range(prefix, from_, to))).count
 
     @method
     def aggregate(
@@ -168,13 +178,14 @@ class Queries:
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
+        level: Level | None = None,
     ) -> Call[Aggregates]:
         """Returns the `count` with up to 8 sums, minima and maxima: `aggregate("docs/orders", sum="cents").sum["cents"]`.
 
         Each element of an array counts, and of concurrent values only the one that is shown. Raises `limit` if a sum has over 400 digits
         on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
         """
-        return self._aggregate(address, sum=sum, min=min, max=max, where=where, **key_range(prefix, from_, to))
+        return self._aggregate(address, level=level, sum=sum, min=min, max=max, where=where, **key_range(prefix, from_, to))
 
     @method
     def create_index(

@@ -23,6 +23,9 @@ class Watch:
         if position is not None and not (isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())):
             raise ShoalError("config", "invalid position: it must be the `position` of a change")
         self.cluster, self.path, self.node = cluster, path, cluster.node
+        self.address = path.removeprefix("data/")
+        #: The nodes whose streams have failed since one has worked.
+        self.failed: list[int] = []
         self.position = (position or "").strip()
         #: When the first bytes of the current stream arrived, and the error that it has reported.
         self.opened_at: float | None = None
@@ -35,7 +38,7 @@ class Watch:
 
     def request(self) -> httpx.Request:
         """Returns the request for the next stream."""
-        self.node, self.event, self.rest = self.cluster.node, {}, bytearray()
+        self.node, self.event, self.rest = self.cluster.choose(self.address, self.failed), {}, bytearray()
         self.opened_at = self.reported = None
         self.has_delivered = False
         headers = {"Accept": "text/event-stream", "Last-Event-ID": self.position}
@@ -79,11 +82,13 @@ class Watch:
         now = time.monotonic()
         if not self.reported and (self.has_delivered or now - (self.opened_at or now) > SILENCE_SECONDS):
             # Every stream ends after a while, so this is no failure yet.
-            self.failures_count = 0
+            self.cluster.regions.served(self.node, self.failed)
+            self.failures_count, self.failed = 0, []
             return 0 if isinstance(response, httpx.Response) else self.cluster.pause_after(self.node, 1)
         if self.failures_count == 0 or now - (self.opened_at or now) > PROVEN_SECONDS:
-            self.failures_count, self.failing_since = 0, now
+            self.failures_count, self.failing_since, self.failed = 0, now, []
         self.failures_count += 1
+        self.failed.append(self.node)
 
         if isinstance(response, httpx.Response) and is_stream(response):
             ended = Failure(ShoalError("connect", "the stream has ended"))

@@ -1,0 +1,100 @@
+"""The order in which a client uses the regions of its URLs, and the writes that it must still read after a move. This module does no I/O.
+
+Shape: nodes are indexes into the URLs. The named region comes first, and then the others by their round trips. A region that has
+failed a request which another one then served is *left*: it comes last until it has been healthy for a minute.
+Source: docs/design/regions.md#clients.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Literal
+
+from ._data import Json
+from ._errors import ShoalError
+
+#: The regions in which a request needs its quorum: the client's, most, or all of the keyspace's.
+Level = Literal["local", "global", "each"]
+
+#: Round trips that differ by less are equal, and the order of the URLs decides.
+MARGIN_SECONDS = 0.01
+RETURN_SECONDS = 60
+#: A request turns to the next region after this many nodes. More silent ones would use up its time.
+FAILURES_MAX = 3
+#: Reads name the latest write to this many keys, for this long.
+WRITTEN_KEYS_MAX = 10_000
+WRITTEN_SECONDS = 600
+
+
+class Regions:
+    """What a client knows of the regions. Threads share it, so each change is one operation on a dict."""
+
+    def __init__(self, preferred: str | None, failover: bool) -> None:
+        self.preferred, self.failover = preferred, failover
+        #: False until the application or a node names a region.
+        self.are_named = preferred is not None
+        #: By node: its region and its round trip in seconds.
+        self.measured: dict[int, tuple[str, float]] = {}
+        self.ranking: dict[str, None] = {preferred: None} if preferred else {}
+        self.left_until: dict[str, float] = {}
+        self.written: OrderedDict[str, tuple[str, float]] = OrderedDict()
+
+    def of(self, node: int) -> str:
+        """Returns the region of a node; empty if it is unknown."""
+        return self.measured.get(node, ("", 0))[0]
+
+    def rank(self) -> None:
+        """Orders the regions that were measured. Without failover, a new one comes last."""
+        measured = self.measured.copy()
+        least = min((seconds for _, seconds in measured.values()), default=0)
+        nodes = sorted(measured, key=lambda node: (max(measured[node][1], least + MARGIN_SECONDS), node))
+        kept = [region for region in self.ranking if region == self.preferred or not self.failover]
+        self.ranking = dict.fromkeys(filter(None, [*kept, *map(self.of, nodes)]))
+
+    def choose(self, nodes: Sequence[int], settings: Json, failed: Sequence[int]) -> int:
+        """Returns the best node for a keyspace with these settings, after attempts at `failed`. Raises if none is allowed."""
+        area, ranking = settings.get("regions", []), [*self.ranking]
+        allowed = area if settings.get("confined") else []
+        if not self.failover and not settings.get("consistent"):
+            allowed = [region for region in ranking if region in area][:1] or allowed
+        if not (usable := [node for node in nodes if not allowed or self.of(node) in allowed]):
+            code = "wrong_region" if len(self.measured) == len(nodes) else "connect"
+            raise ShoalError(code, f"none of the client's URLs leads to a node in {' or '.join(allowed)}")
+
+        def cost(node: int) -> tuple[float, ...]:
+            region = self.of(node)
+            rounds = sum(self.of(other) == region for other in failed) // FAILURES_MAX
+            rank = ranking.index(region) if region in ranking else math.inf
+            return failed.count(node), rounds, region not in area, self.is_left(region), rank
+
+        return min(usable, key=cost)
+
+    def is_left(self, region: str) -> bool:
+        return time.monotonic() < self.left_until.get(region, -math.inf)
+
+    def leave(self, region: str) -> None:
+        self.left_until[region] = time.monotonic() + RETURN_SECONDS
+
+    def served(self, node: int, failed: Sequence[int]) -> None:
+        """Stays in the region of a node that has served a request after other regions have failed it."""
+        for region in {*map(self.of, failed)} - {self.of(node), ""}:
+            self.leave(region)
+            self.left_until.pop(self.of(node), None)
+
+    def note(self, address: str, response: Json, is_write: bool) -> None:
+        """Remembers the context of a write, and forgets one that is lost. No read asks the fallbacks of a sloppy write."""
+        if response.get("code") in ("context_lost", "context_invalid", "context_mismatch"):
+            self.written.pop(address, None)
+        elif self.are_named and is_write and response.get("fallbacks") == 0 and "context" in response:
+            self.written.pop(address, None)
+            self.written[address] = response["context"], time.monotonic() + WRITTEN_SECONDS
+            if len(self.written) > WRITTEN_KEYS_MAX:
+                self.written.popitem(last=False)
+
+    def own_write(self, address: str, name: str) -> dict[str, str]:
+        """Returns the context of the latest write to a key as the header or member `name`, if there is one."""
+        context, until = self.written.get(address, ("", -math.inf))
+        return {name: context} if time.monotonic() < until else {}

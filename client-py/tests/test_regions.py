@@ -1,0 +1,77 @@
+"""Tests of the choice of a region, against scripted nodes and a clock that only they advance."""
+
+import unittest
+from contextlib import ExitStack
+from typing import Any
+from unittest import mock
+
+import httpx
+
+from shoal_client import Client, ShoalError
+from shoal_client._calls import Sleep, Start, Step
+
+
+class Regions(unittest.TestCase):
+    def connect(self, **options: Any) -> Client:
+        self.now = 1.0
+        self.down: set[str] = set()
+        self.settings: dict[str, object] = {"regions": ["us", "eu"]}
+        self.sent: list[httpx.Request] = []
+        client = Client("http://us1,http://eu1,http://eu2", transport=httpx.MockTransport(self.respond), **options)
+        client._cluster.node, usual = 0, client._perform
+
+        def perform(step: Step, held: ExitStack) -> Any:
+            if isinstance(step, Sleep):
+                self.now += step.seconds
+                return None
+            return client._run(step.call) if isinstance(step, Start) else usual(step, held)
+
+        for patch in mock.patch("time.monotonic", lambda: self.now), mock.patch.object(client, "_perform", perform):
+            patch.start()
+            self.addCleanup(patch.stop)
+        return client
+
+    def respond(self, request: httpx.Request) -> httpx.Response:
+        region = request.url.host[:2]
+        self.now += 0.08 if region == "us" else 0.001
+        if request.url.host in self.down:
+            raise httpx.ConnectError("down")
+        headers = {"Shoal-Region": region}
+        if not request.url.path.startswith(("/v1/data", "/v1/query")):
+            settings = {"n": 3, "r": 2, "w": 2, "conflict": "siblings", "layout": "key", "quorum": "strict", "ttl": None, **self.settings}
+            return httpx.Response(200, json={"name": "app", "id": "1", "session": "s", **settings}, headers=headers)
+        self.sent.append(request)
+        record = {"key": "k", "type": "register", "values": [{"json": region}], "rows": [], "complete": True}
+        headers["Shoal-Context"] = request.method
+        return httpx.Response(200, json={**record, "acks": 2, "fallbacks": 0, "weak": False}, headers=headers)
+
+    def test_the_first_read_comes_from_the_nearest_or_the_named_region(self) -> None:
+        self.assertEqual(self.connect().get("app/k").value, "eu")
+        self.assertEqual(self.connect(region="us").get("app/k").value, "us")
+
+    def test_a_client_fails_over_with_its_write_and_returns_after_a_healthy_minute(self) -> None:
+        client = self.connect()
+        client.put("app/k", 1)
+        both = {"eu1", "eu2"}
+        for self.down, region in ({"eu1"}, "eu"), (both, "us"), (both, "us"), ({"eu1"}, "us"), ({"eu1"}, "eu"):
+            self.now += 40
+            self.assertEqual(client.get("app/k").value, region)
+            self.assertEqual(self.sent[-1].headers["Shoal-Context"], "POST")
+
+    def test_nothing_leaves_the_region_without_failover_or_in_a_confined_keyspace(self) -> None:
+        for is_confined in False, True:
+            client = self.connect(failover=is_confined)
+            if is_confined:
+                self.settings = {"regions": ["eu"], "confined": True}
+            client.put("app/k", 1)
+            self.down = {"eu1", "eu2"}
+            with self.assertRaisesRegex(ShoalError, "connect"):
+                client.put("app/k", 2)
+            self.assertLessEqual({request.url.host for request in self.sent}, self.down)
+
+    def test_the_level_reaches_every_request_of_a_call(self) -> None:
+        client = self.connect()
+        client.put("app/k", 1, level="each")
+        client.scan_page("app", level="each")
+        client.find_page("app", level="each")
+        self.assertEqual([request.url.params["level"] for request in self.sent], ["each"] * 4)
