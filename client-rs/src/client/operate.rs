@@ -115,7 +115,8 @@ impl Engine {
         let deadline = self.deadline(None);
         let class = self.class_of(operation.place.keyspace);
         let partition = class.map(|class| operation.place.partition(class));
-        let request = ClientRequest::Data(DataRequest::Write(self.marked(operation.request())));
+        let write = Write { level: operation.level.or(self.settings.level), ..operation.request() };
+        let request = ClientRequest::Data(DataRequest::Write(self.marked(write)));
         let call = Call { request, repeat: Repeat::CountsOnce, partition, deadline, again };
         let response = self.send_request(operation.grant, call).await;
         response.map_err(|failure| failure.into_error(Some(operation))).and_then(written)

@@ -129,6 +129,10 @@ impl Engine {
         self.pool.regions().confine(key.info.id, &mut candidates);
         let replicas = &mut candidates.targets[..candidates.replicas_count];
         order_proposers(&key.place, replicas);
+        if let Some(area) = &key.info.area {
+            let first = area.regions.iter().find(|region| candidates.area.contains(region));
+            replicas.sort_by_key(|target| Some(&target.region) != first);
+        }
         let farthest = replicas.iter().map(|target| self.pool.cost(target, grant.actor).0).max().unwrap_or_default();
         let first = replicas.first().cloned();
 
