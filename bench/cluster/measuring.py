@@ -1,5 +1,6 @@
 """Starts a temporary cluster, runs `shoal bench` on it, and prints results."""
 
+import concurrent.futures
 import contextlib
 import pathlib
 import shutil
@@ -53,3 +54,15 @@ def bench(servers, *arguments, index=0):
     pids = [part for pid in servers.pids() for part in ("--pid", pid)]
     phases = servers.run("bench", "--rounds", 1, *pids, *arguments, index=index)
     return {phase["op"]: phase for phase in phases or fail("shoal bench failed")}
+
+
+def builds_ratios(binary, against):
+    """Returns for puts and gets the ratios of throughput and of CPU time between two builds, one pair for each round."""
+    ratios = {}
+    with cluster(binary, 3) as first, cluster(against, 3) as second, concurrent.futures.ThreadPoolExecutor() as pool:
+        load = lambda servers: bench(servers, "--mix", "put,get", "--clients", 64, "--keys", 2_000, "--seconds", 3)
+        rounds = [list(pool.map(load, [first, second])) for _ in range(9)]
+    for results in rounds:
+        for op, own in results[0].items():
+            ratios.setdefault(op, []).append([own[name] / results[1][op][name] for name in ("ops_per_s", "nodes_cpu_us_per_op")])
+    return ratios

@@ -309,6 +309,24 @@ tests:
           - exp_labels: { severity: ticket, credential: shop, quota: rate }
             exp_annotations: { summary: "requests of shop keep exceeding the quota rate", runbook: docs/tenants.md }
 
+  - name: a region that lags is reported, and so is a lag that stays unknown
+    interval: 5m
+    input_series:
+      - { series: 'shoal_region_lag_seconds{instance="n1", to="us"}', values: "0.1x8" }
+      - { series: 'shoal_region_lag_seconds{instance="n1", to="ap"}', values: "0+300x8" }
+      - { series: 'shoal_region_lag_seconds{instance="n2", to="ap"}', values: "NaN NaN NaN NaN NaN NaN NaN NaN" }
+    alert_rule_test:
+      - alertname: ShoalRegionLags
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: page, to: ap }
+            exp_annotations: { summary: "region ap lacks writes that are 15m 0s old", runbook: docs/runbooks/slow-link.md }
+      - alertname: ShoalRegionLagUnknown
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: n2, to: ap }
+            exp_annotations: { summary: "n2 has not compared its data with region ap since its start", runbook: docs/runbooks/slow-link.md }
+
   - name: slow requests are reported for each operation
     interval: 1m
     input_series:

@@ -206,6 +206,23 @@ groups:
           summary: "tombstone GC has been stalled for {{ $value }} days, and waits for {{ $labels.node }}: start or repair it, or run `shoal cluster remove {{ $labels.node }}`"
           runbook: docs/runbooks/away-node.md
 
+      - alert: ShoalRegionLags
+        expr: max by (to) (shoal_region_lag_seconds > 60)
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "region {{ $labels.to }} lacks writes that are {{ $value | humanizeDuration }} old"
+          runbook: docs/runbooks/slow-link.md
+
+      # An unknown lag is NaN, which differs from itself.
+      - alert: ShoalRegionLagUnknown
+        expr: shoal_region_lag_seconds != shoal_region_lag_seconds
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has not compared its data with region {{ $labels.to }} since its start"
+          runbook: docs/runbooks/slow-link.md
+
       - alert: ShoalFilesSetAside
         expr: shoal_set_aside_directories > 0
         labels: { severity: ticket }

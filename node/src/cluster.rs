@@ -10,6 +10,7 @@ pub(crate) mod policy;
 pub(crate) mod quota;
 mod rate;
 mod redundancy;
+pub(crate) mod region;
 pub(crate) mod repair;
 pub(crate) mod status;
 pub(crate) mod store;

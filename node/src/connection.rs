@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 use shoal_protocol::address::Address;
+use shoal_protocol::region::Level;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::Settings;
 use shoal_server::tls::{ClusterCa, pins};
@@ -44,6 +45,12 @@ pub(crate) struct Connect {
     /// Send all requests to this node instead of the nodes of the URL.
     #[arg(long, global = true, value_name = "HOST:PORT")]
     via: Option<String>,
+    /// Send requests to this region instead of the nearest one, and do not fail over.
+    #[arg(long, global = true, value_name = "REGION", hide_short_help = true)]
+    via_region: Option<String>,
+    /// The regions in which reads and writes need a quorum [default: the keyspace's level].
+    #[arg(long, global = true, value_name = "local|global|each", hide_short_help = true)]
+    level: Option<Level>,
     /// Longest duration of a request, retries included.
     #[arg(long, global = true, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     timeout: Duration,
@@ -220,6 +227,9 @@ impl Connect {
         let token = if is_given { None } else { self.operator_token(url)? };
         let builder = if let Some(token) = token { builder.access_token(token) } else { builder };
         let builder = if self.via.is_some() { builder.unrouted() } else { builder };
+        let builder =
+            if let Some(region) = &self.via_region { builder.region(region).failover(false) } else { builder };
+        let builder = if let Some(level) = self.level { builder.level(level) } else { builder };
         Ok(if self.sessionless { builder.sessionless() } else { builder })
     }
 }
@@ -261,6 +271,8 @@ pub(crate) struct ControlAccess {
 pub(crate) struct DevNode {
     pub(crate) name: String,
     pub(crate) address: String,
+    /// Empty in a cluster without regions.
+    pub(crate) region: String,
     /// The last process of the node.
     pub(crate) pid: u32,
     pub(crate) running: bool,
@@ -345,7 +357,8 @@ mod tests {
         let (own, other) = (secrets("ab"), secrets("cd"));
         let timeout = Duration::from_secs(1);
         let operator = Some(Operator { secrets: own.clone(), ca: None });
-        let connect = Connect { url: None, via: None, timeout, sessionless: false, operator };
+        let connect =
+            Connect { url: None, via: None, via_region: None, level: None, timeout, sessionless: false, operator };
         assert_eq!(connect.operator_token(&url(&own)).unwrap(), Some(own.first().operator_token()));
         assert_eq!(connect.operator_token(&url(&other)).unwrap(), None);
     }
@@ -361,6 +374,7 @@ mod tests {
             nodes: vec![DevNode {
                 name: "n1".into(),
                 address: "a:1".into(),
+                region: String::new(),
                 pid: 1,
                 running: true,
                 paused: false,

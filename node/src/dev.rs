@@ -45,9 +45,12 @@ pub(crate) struct Args {
     /// Directory for data, logs and the cluster secret; created if missing.
     #[arg(long, global = true, value_name = "DIR", default_value = DEV_DIR_DEFAULT)]
     data_dir: PathBuf,
-    /// Number of nodes of a new cluster [default: 3].
+    /// Number of nodes of a new cluster [default: 3 for each region].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
+    /// Spread a new cluster over these regions, such as eu,us,ap, with round trips of 80 to 220 ms between them.
+    #[arg(long, value_delimiter = ',', value_parser = crate::cluster::region::name)]
+    regions: Vec<String>,
     /// Number of stores per node; fixed when its data directory is created, and not needed later.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(CELLS_COUNT_MAX)))]
     stores: Option<u8>,
@@ -96,7 +99,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     out.never_block();
     warn_if_debug();
     let control = DevControl::listen().await?;
-    let directory = DevDirectory::open(&args.data_dir, args.nodes)?;
+    let directory = DevDirectory::open(&args.data_dir, args.nodes, &args.regions)?;
     let nodes = DevNodes::new(directory, args.port_base, args.common());
     let mut dev = Dev { nodes, control, login: None, restart_after: args.restart_after.0 };
 

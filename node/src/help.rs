@@ -14,7 +14,7 @@ pub(crate) fn without_unused(shoal: Command) -> Command {
     })
 }
 
-const CONNECTION_OPTIONS: [&str; 4] = ["url", "via", "timeout", "sessionless"];
+const CONNECTION_OPTIONS: [&str; 6] = ["url", "via", "via_region", "level", "timeout", "sessionless"];
 const UNCONNECTED_COMMANDS: [&str; 5] = ["server", "dev", "config", "store", "completions"];
 
 #[cfg(test)]

@@ -124,6 +124,12 @@ enum Command {
     /// Choose the nodes that hold data: join, leave or remove nodes, and follow the rebalancing.
     #[command(subcommand)]
     Cluster(cluster::layout::Command),
+    /// Show the lag between regions, wait until writes have crossed, or remove a region.
+    #[command(subcommand)]
+    Region(cluster::region::RegionCommand),
+    /// List or change the regions that several keyspaces share.
+    #[command(subcommand)]
+    Area(cluster::region::AreaCommand),
     /// Prepare a node for a pause: it keeps its data, takes no more requests and delivers the writes it holds
     /// for others.
     Drain(cluster::drain::Args),
@@ -237,6 +243,8 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Status(args) => cluster::status::status(args, &connect, out).await,
         Command::Members(args) => cluster::members::run(args, &connect, out).await,
         Command::Cluster(command) => cluster::layout::run(command, &connect, out).await,
+        Command::Region(command) => cluster::region::region(command, &connect, out).await,
+        Command::Area(command) => cluster::region::area(command, &connect, out).await,
         Command::Drain(args) => cluster::drain::run(args, &connect, out).await,
         Command::Ring(args) => cluster::locate::ring(args, &connect, out).await,
         Command::Locate(args) => cluster::locate::locate(args, &connect, out).await,

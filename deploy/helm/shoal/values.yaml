@@ -20,6 +20,11 @@ secretName: ""
 #   host  the machine's name, for a cluster with fewer than three zones.
 failureDomain: zone
 
+# For a cluster in several regions, install one release in each (docs/kubernetes.md#regions).
+region: ""
+# Nodes of a running cluster that this release joins, as HOST:PORT. Name two or more.
+join: []
+
 # A node derives the sizes of its caches and queues from the memory limit (docs/sizing.md).
 resources:
   requests: { cpu: 500m, memory: 2Gi }

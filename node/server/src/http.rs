@@ -82,6 +82,8 @@ pub(crate) struct Web {
     pub(crate) time: NodeTime,
     pub(crate) cache: Arc<MetadataCache>,
     pub(crate) lame_duck: Arc<LameDuck>,
+    /// The header `Shoal-Region`, if the node names a region.
+    region: Option<axum::http::HeaderValue>,
 }
 
 impl Web {
@@ -93,6 +95,7 @@ impl Web {
             time: NodeTime::default(),
             cache: Arc::default(),
             lame_duck: Arc::new(LameDuck::new(Duration::from_millis(config.shutdown_delay_ms.into()))),
+            region: config.region.parse().ok().filter(|_| !config.region.is_empty()),
         }
     }
 }

@@ -10,9 +10,10 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
-use shoal_protocol::region::Level;
+use shoal_protocol::region::{Area, Level};
 use shoal_server::json::reports::KeyspaceDocument;
 
+use super::region::{self, AreaChange};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, confirms, plural};
@@ -20,7 +21,7 @@ use crate::terminal::output::{Output, confirms, plural};
 /// Create, list, show, change or drop keyspaces.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Create a keyspace. Only --quorum and --ttl can be changed later.
+    /// Create a keyspace. Only --quorum, --ttl, --level and its regions can be changed later.
     Create(CreateArgs),
     /// List all keyspaces.
     List,
@@ -43,7 +44,7 @@ pub(crate) enum Command {
     },
 }
 
-/// Create a keyspace. Only --quorum and --ttl can be changed later.
+/// Create a keyspace. Only --quorum, --ttl, --level and its regions can be changed later.
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("resolution").required(true).args(["conflict", "consistent"])))]
 pub(crate) struct CreateArgs {
@@ -55,7 +56,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_enum)]
     conflict: Option<ConflictArg>,
     /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each write.
-    #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl", "ttl_max"])]
+    #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl", "ttl_max", "level"])]
     consistent: bool,
     /// How keys are distributed: all keys of a collection together and in order, or each key separately.
     #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
@@ -84,14 +85,27 @@ pub(crate) struct CreateArgs {
     /// space.
     #[arg(long)]
     no_dictionary: bool,
+    /// The regions that store the keyspace, such as eu,us. Each has --n replicas; those of a consistent keyspace are spread
+    /// over them [default: those of the area `default`].
+    #[arg(long, value_delimiter = ',', value_parser = region::name, help_heading = "Regions")]
+    regions: Vec<String>,
+    /// The regions in which requests need a quorum, unless they name a level [default: local].
+    #[arg(long, value_name = "local|global|each", help_heading = "Regions")]
+    level: Option<Level>,
+    /// Let nodes in other regions refuse requests, so that the data does not pass through them.
+    #[arg(long, requires = "regions", help_heading = "Regions")]
+    confined: bool,
+    /// Share the regions of the other keyspaces in this area. With --regions, a missing area is created.
+    #[arg(long, value_parser = region::name, help_heading = "Regions")]
+    area: Option<String>,
 }
 
 /// Change the settings that can be changed.
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = true)]
+#[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["quorum", "ttl", "level", "regions", "confined"])))]
 pub(crate) struct SetArgs {
     /// Name of the keyspace.
-    #[arg(value_parser = name, group = "named")]
+    #[arg(value_parser = name)]
     name: KeyspaceName,
     /// Which acks count: strict, only those of the key's replicas; sloppy, also those of fallback
     /// nodes.
@@ -100,6 +114,11 @@ pub(crate) struct SetArgs {
     /// Seconds until a register's value expires, unless the write sets its own expiry; `none` for never.
     #[arg(long, value_name = "SECONDS", value_parser = ttl)]
     ttl: Option<Ttl>,
+    /// The regions in which requests need a quorum, unless they name a level.
+    #[arg(long, value_name = "local|global|each")]
+    level: Option<Level>,
+    #[command(flatten)]
+    placement: AreaChange,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -152,22 +171,33 @@ impl CreateArgs {
                 None => KeyspaceKind::Consistent,
             },
             no_dictionary: self.no_dictionary,
-            // TODO(gops): the level and the regions.
-            level: Level::Local,
+            level: self.level.unwrap_or_default(),
         }
+    }
+
+    fn area(&self) -> Option<Area> {
+        let name = self.area.clone().or_else(|| (!self.regions.is_empty()).then(|| self.name.to_string()))?;
+        Some(Area { name, regions: self.regions.clone(), is_confined: self.confined })
     }
 }
 
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspaces = match command {
-        Command::Create(create) => vec![client.create_keyspace(create.name.as_str(), create.spec()).await?],
+        Command::Create(create) => {
+            vec![client.create_keyspace_in(create.name.as_str(), create.spec(), create.area()).await?]
+        }
         Command::List => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
-        Command::Set(SetArgs { name, quorum, ttl }) => {
-            let change =
-                KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0), level: None };
-            vec![client.set_keyspace(name.as_str(), change).await?]
+        Command::Set(SetArgs { name, quorum, ttl, level, placement }) => {
+            let area = placement.own_area(&client, name.as_str()).await?;
+            let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0), level };
+            let mut info = client.set_keyspace(name.as_str(), change).await?;
+            if let Some(area) = area {
+                placement.apply(&client, area).await?;
+                info = client.show_keyspace(name.as_str()).await?;
+            }
+            vec![info]
         }
         Command::Drop { name, yes } => return drop_keyspace(&client, name.as_str(), yes, out).await,
     };
@@ -205,10 +235,13 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return keyspaces.iter().try_for_each(|info| out.document(&KeyspaceDocument::from(info)));
     }
-    let head = ["NAME", "N", "R", "W", "LAYOUT", "KIND", "QUORUM", "TTL", "ID"].map(str::to_owned).to_vec();
+    let mut head = ["NAME", "N", "R", "W", "LAYOUT", "KIND", "QUORUM", "TTL", "ID"].map(str::to_owned).to_vec();
+    if keyspaces.iter().any(|info| info.area.is_some()) {
+        head.extend(["REGIONS", "LEVEL"].map(str::to_owned));
+    }
     let rows = keyspaces.iter().map(|info| {
         let class = info.spec.class;
-        vec![
+        let mut cells = vec![
             info.name.to_string(),
             class.n.to_string(),
             QuorumText(class.r).to_string(),
@@ -218,7 +251,12 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
             quorum(info).to_owned(),
             lifetime(info),
             info.id.to_string(),
-        ]
+        ];
+        if let Some(area) = &info.area {
+            let level = if info.spec.kind.has_votes() { "-".to_owned() } else { info.spec.level.to_string() };
+            cells.extend([region::regions_text(area), level]);
+        }
+        cells
     });
     out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
 }

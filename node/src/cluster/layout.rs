@@ -17,6 +17,7 @@ use shoal_protocol::member::Liveness;
 use shoal_server::auth::secret::node_id;
 use shoal_server::json::reports;
 
+use super::region::zone_text;
 use super::transfer::line;
 use super::waiting::settled;
 use crate::connection::Connect;
@@ -96,7 +97,7 @@ pub(crate) struct Remove {
 pub(crate) struct Wait {
     /// Wait until the data has moved, and no partition is under-replicated.
     #[arg(long)]
-    wait: bool,
+    pub(super) wait: bool,
 }
 
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -129,7 +130,11 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::AcceptDataLoss { yes } => return accept_data_loss(&client, yes, out).await,
         Command::Commit(args) => (LayoutChange::Commit, args.wait),
     };
+    print(&client, &apply(&client, change, waits).await?, out).await
+}
 
+/// Makes a change, and with `waits` follows it until the data has moved.
+pub(super) async fn apply(client: &Client, change: LayoutChange, waits: bool) -> Result<Layouts, Failure> {
     let named = if let LayoutChange::Set { node, .. } = &change {
         vec![*node]
     } else if waits && matches!(change, LayoutChange::Commit) {
@@ -137,16 +142,13 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     } else {
         Vec::new()
     };
-    let mut layouts = client.change_layout(change).await.map_err(|error| match Failure::from(error) {
+    let layouts = client.change_layout(change).await.map_err(|error| match Failure::from(error) {
         failure if failure.code() == "unknown" => {
             failure.hint("`shoal cluster status` shows whether the change was made")
         }
         failure => failure,
     })?;
-    if waits {
-        layouts = settled(&client, &named).await?;
-    }
-    print(&client, &layouts, out).await
+    if waits { settled(client, &named).await } else { Ok(layouts) }
 }
 
 async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Result<(), Failure> {
@@ -233,7 +235,7 @@ async fn until_known(client: &Client, wanted: &str) {
 }
 
 /// Gives gossip time to find out that a silent node is down, because only such a node can be removed.
-async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
+pub(super) async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
     let is_undecided = |member: &MemberStatus| {
         member.endpoint.node == node && !member.linked && matches!(member.liveness, Liveness::Alive | Liveness::Suspect)
     };
@@ -247,7 +249,7 @@ async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
     tokio::time::timeout(DOWN_WITHIN, decided).await.unwrap_or(Ok(()))
 }
 
-async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
     let transfer = reports::total_progress(&client.repair().await?);
     if out.is_json() {
         let mut document = reports::layouts(layouts);
@@ -283,7 +285,9 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
     out.table(&table(layouts))?;
     unusable(layouts, out)?;
     let holders = layouts.nodes.iter().filter(|node| node.partitions.1 > 0);
-    if holders.filter_map(|node| Some(&node.role.as_ref()?.zone)).collect::<BTreeSet<_>>().len() == 2 {
+    let zones: BTreeSet<_> =
+        holders.filter_map(|node| node.role.as_ref()).map(|role| (&role.region, &role.zone)).collect();
+    if zones.iter().any(|(region, _)| zones.iter().filter(|(other, _)| other == region).count() == 2) {
         out.line("")?;
         out.line("There are two zones. If one is lost, many keys have no majority: see docs/tuning.md#zones.")?;
     }
@@ -347,7 +351,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
         let mut cells = vec![
             node.name.clone(),
             node.node.to_string(),
-            role(|role| role.zone.clone()),
+            role(|role| zone_text(&role.region, &role.zone)),
             role(|role| role.weight.to_string()),
             if node.has_left { "left".to_owned() } else { role(|role| reports::role_word(role.state).to_owned()) },
             change(node.partitions.0, node.partitions.1),

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use shoal_client::Client;
 use shoal_protocol::address::{Address, KeyspaceName};
-use shoal_protocol::client::Routes;
+use shoal_protocol::client::{KeyspaceInfo, Routes};
 use shoal_protocol::id::NodeId;
 
 use super::keyspace::name;
+use super::region::zone_text;
 use crate::connection::{Connect, address};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::Output;
@@ -36,14 +37,14 @@ pub(crate) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
     let class = keyspace.info().spec.class;
     let routes = client.routes(class).await?;
     let alive = liveness(&client).await?;
-    let shares = shares(&routes, class.n.into());
+    let shares = shares(&routes, replicas_max(keyspace.info()));
     let rows = routes.nodes.iter().zip(&shares);
 
     if out.is_json() {
         let nodes: Vec<_> = rows
             .map(|(node, share)| {
                 json!({
-                    "name": node.name, "node": node.node.to_string(), "zone": node.zone, "weight": node.weight,
+                    "name": node.name, "node": node.node.to_string(), "zone": node.zone, "weight": node.weight, "region": node.region,
                     "addresses": node.addresses, "alive": alive.get(&node.node), "partitions": share.held, "first_of": share.first,
                 })
             })
@@ -60,7 +61,7 @@ pub(crate) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
     let rows = rows.map(|(node, share)| {
         vec![
             node.name.clone(),
-            node.zone.clone(),
+            zone_text(&node.region, &node.zone),
             node.weight.to_string(),
             node.addresses.join(","),
             state(&alive, node.node).to_owned(),
@@ -84,13 +85,13 @@ pub(crate) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
     let partition = args.address.place(info.id).partition(class).index;
     let preference = routes.preference.get(usize::from(partition)).map_or(&[][..], Vec::as_slice);
     let nodes: Vec<_> = preference.iter().filter_map(|index| routes.nodes.get(usize::from(*index))).collect();
-    let role = |at: usize| if at < usize::from(class.n) { "primary" } else { "fallback" };
+    let role = |at: usize| if at < replicas_max(info) { "primary" } else { "fallback" };
 
     if out.is_json() {
         let list = nodes.iter().enumerate().map(|(at, node)| {
             json!({
                 "name": node.name, "node": node.node.to_string(), "zone": node.zone, "addresses": node.addresses,
-                "alive": alive.get(&node.node), "role": role(at),
+                "alive": alive.get(&node.node), "role": role(at), "region": node.region,
             })
         });
         let document = json!({
@@ -105,12 +106,18 @@ pub(crate) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
         vec![
             node.name.clone(),
             role(at).to_owned(),
-            node.zone.clone(),
+            zone_text(&node.region, &node.zone),
             node.addresses.join(","),
             state(&alive, node.node).to_owned(),
         ]
     });
     out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
+}
+
+/// Returns the most replicas of a key, in all regions together.
+fn replicas_max(info: &KeyspaceInfo) -> usize {
+    let class = info.spec.class;
+    usize::from(class.n) * info.area.as_ref().filter(|_| !class.is_spread).map_or(1, |area| area.regions.len())
 }
 
 /// Number of partitions of a node.

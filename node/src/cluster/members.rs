@@ -12,6 +12,7 @@ use shoal_protocol::member::{Liveness, Presence};
 use shoal_server::json::reports;
 
 use super::redundancy;
+use super::region::zone_text;
 use super::status::or_dash;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
@@ -48,7 +49,7 @@ pub(crate) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>
         vec![
             endpoint.name.clone(),
             endpoint.node.to_string(),
-            endpoint.zone.clone(),
+            zone_text(&endpoint.region, &endpoint.zone),
             endpoint.weight.to_string(),
             endpoint.addresses.join(","),
             state(viewer, member),

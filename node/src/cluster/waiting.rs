@@ -75,21 +75,24 @@ fn unconfirmed(node: NodeId, members: &[MemberView], views: &[RepairView]) -> Op
 
 /// Asks for the members before the repair, because a node misses no partition until it has joined.
 async fn look(client: &Client) -> Result<(Layouts, Vec<MemberView>, Vec<RepairView>, Status), Failure> {
+    let ask = async || {
+        Ok((client.layouts().await?, client.member_views().await?, client.repair().await?, client.status().await?))
+    };
+    patiently(ask).await.map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
+}
+
+/// Repeats requests that fail, for as long as a node needs to restart.
+pub(super) async fn patiently<T>(ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     let began = Instant::now();
     loop {
-        let seen = async {
-            Ok::<_, Failure>((
-                client.layouts().await?,
-                client.member_views().await?,
-                client.repair().await?,
-                client.status().await?,
-            ))
-        };
-        match seen.await {
-            Err(failure) if began.elapsed() < OUTAGE_MAX && failure.code() != "unauthenticated" => {
+        match ask().await {
+            Err(failure)
+                if began.elapsed() < OUTAGE_MAX
+                    && !["unauthenticated", "forbidden", "bad_request"].contains(&failure.code()) =>
+            {
                 tokio::time::sleep(PAUSE_MAX).await;
             }
-            seen => return seen.map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`")),
+            seen => return seen,
         }
     }
 }
@@ -126,7 +129,7 @@ impl Receivers {
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Time between two lines of progress without a terminal.
-const NOTE_PERIOD: Duration = Duration::from_secs(10);
+pub(super) const NOTE_PERIOD: Duration = Duration::from_secs(10);
 /// The wait fails when no node has responded for this long. Guess: enough for a reboot.
 const OUTAGE_MAX: Duration = Duration::from_mins(5);
 

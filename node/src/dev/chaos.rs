@@ -160,7 +160,9 @@ impl<'a> ChaosRun<'a> {
     async fn survives_wipe(&self) -> Result<bool, Failure> {
         let keyspaces = self.probes[0].list_keyspaces().await?;
         let mut classes = keyspaces.iter().map(|keyspace| keyspace.spec.class);
-        Ok(self.nodes.len() >= 3 && classes.all(|class| class.n >= 3 && class.w != 1))
+        let has_neighbours =
+            |node: &DevNode| self.nodes.iter().filter(|other| other.region == node.region).count() >= 3;
+        Ok(self.nodes.iter().all(has_neighbours) && classes.all(|class| class.n >= 3 && class.w != 1))
     }
 
     /// Waits until every two holders of every partition have found their copies equal, after this call.

@@ -21,6 +21,8 @@ use crate::terminal::failure::{ENDED, Failure};
 pub(super) struct Child {
     pub(super) name: String,
     pub(super) address: SocketAddr,
+    /// Empty if the node has none.
+    pub(super) region: String,
     /// When the node is started again, if it has ended by itself.
     pub(super) restart_at: Option<Instant>,
     /// The fault that has ended or suspended the process, until it is healed.
@@ -66,6 +68,7 @@ impl Child {
         Ok(Self {
             name,
             address,
+            region: directory.region(number),
             restart_at: None,
             fault: None,
             program,
@@ -90,6 +93,9 @@ impl Child {
             }
         }
         command.args(&self.arguments).stderr(log);
+        if !self.region.is_empty() {
+            command.arg(format!("--region={}", self.region));
+        }
         command.args(["--expect", &addresses.len().to_string()]);
         let limits = ServerLimits::for_shared_machine(addresses.len());
         command.args(["--memory-bytes-max", &limits.node.storage.bytes.to_string()]);
@@ -121,6 +127,7 @@ impl Child {
         DevNode {
             name: self.name.clone(),
             address: self.address.to_string(),
+            region: self.region.clone(),
             pid: self.pid,
             running: self.is_running(),
             paused: self.is_paused(),

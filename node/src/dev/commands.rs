@@ -43,7 +43,11 @@ pub(super) enum NodeCommand {
         node: String,
     },
     /// Start a new node on the next port, and wait until it has joined. Its share of the data follows.
-    Add,
+    Add {
+        /// Its region, which can be a new one [default: that of the first node].
+        #[arg(long, value_parser = crate::cluster::region::name)]
+        region: Option<String>,
+    },
     /// Move the data of a node to the others, then stop the node and delete its directory.
     Remove {
         /// Name of the node, such as n3.
@@ -71,7 +75,7 @@ pub(super) async fn run(command: DevCommand, path: &Path, connect: &Connect, out
 }
 
 async fn change_nodes(command: NodeCommand, dev: &RunningDev<'_>, out: &mut Output) -> Result<(), Failure> {
-    if matches!(command, NodeCommand::Add | NodeCommand::Remove { .. }) {
+    if matches!(command, NodeCommand::Add { .. } | NodeCommand::Remove { .. }) {
         let nodes = give(&dev.access, &NodeOrder::List).await?;
         if let Some(node) = nodes.iter().find(|node| node.paused || !node.cut_from.is_empty()) {
             return Err(Failure::usage(format!(
@@ -89,8 +93,8 @@ async fn change_nodes(command: NodeCommand, dev: &RunningDev<'_>, out: &mut Outp
             let nodes = give(&dev.access, &NodeOrder::Start(node.clone())).await?;
             (dev.serving(named(&node, &nodes)?).await?, "serving")
         }
-        NodeCommand::Add => {
-            let added = give(&dev.access, &NodeOrder::Add).await?.pop().ok_or_else(dev_does_not_run)?;
+        NodeCommand::Add { region } => {
+            let added = give(&dev.access, &NodeOrder::Add(region)).await?.pop().ok_or_else(dev_does_not_run)?;
             let added = dev.serving(added).await?;
             layout::until_member(&dev.client(vec![added.address.clone()]).await?, &added.name).await?;
             (added, "joined")

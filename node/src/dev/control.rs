@@ -39,8 +39,8 @@ pub(super) enum NodeOrder {
     List,
     Stop(String),
     Start(String),
-    /// Start a new node, which is the last one in the response.
-    Add,
+    /// Start a new node in this region, or in that of the first node. It is the last one in the response.
+    Add(Option<String>),
     /// Stop a node and delete its data. The caller has taken it out of the layout before.
     Remove(String),
     /// Cause a fault. With `is_chaos`, all faults are healed when `shoal dev chaos` ends.

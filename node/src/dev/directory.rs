@@ -1,9 +1,11 @@
 //! The directory of a development cluster: its secret, size, data, logs and running processes.
 //!
 //! Shape: the file `nodes` counts the nodes that the cluster has ever had, and `n3.removed` says that n3 is gone.
+//! With regions, `n3.region` names that of n3.
 //! Invariants: a lock allows one `shoal dev` at a time; the system releases it when the process ends. The name of a
 //! removed node is not used again, because the cluster remembers that node.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use shoal_server::os::disk::DirectoryDisk;
 use shoal_server::os::private_files;
 use shoal_server::tls::ClusterCa;
 
+use super::NODES_MAX;
 use crate::connection::DevInfo;
 use crate::terminal::failure::{CONFIG, DATA_DIR, Failure, SYSTEM};
 
@@ -30,8 +33,9 @@ pub(super) struct DevDirectory {
 }
 
 impl DevDirectory {
-    /// Opens the directory, or creates it for this number of nodes.
-    pub(super) fn open(path: &Path, nodes: Option<u16>) -> Result<Self, Failure> {
+    /// Opens the directory, or creates it for this number of nodes, which are dealt to the regions in turn.
+    pub(super) fn open(path: &Path, nodes: Option<u16>, regions: &[String]) -> Result<Self, Failure> {
+        let first_count = first_count(nodes, regions)?;
         check_formats(path)?;
         let is_new = !path.exists();
         private_files::make_directory(path).map_err(|error| Failure::file(path, &error))?;
@@ -43,7 +47,7 @@ impl DevDirectory {
                 format!("another `shoal dev` runs on {}; stop it, or choose another --data-dir", path.display()),
             ));
         };
-        let last_number = last_number(&path, nodes.unwrap_or(NODES_DEFAULT))?;
+        let last_number = last_number(&path, first_count, regions)?;
         let secrets = secrets(&DevInfo::secret_file(&path))?;
         let directory = Self { path, secrets, last_number, is_new, _lock: lock };
 
@@ -53,7 +57,22 @@ impl DevDirectory {
             return Err(Failure::new(CONFIG, message)
                 .hint("omit --nodes; `shoal dev add` and `shoal dev remove` change the nodes while the cluster runs"));
         }
+        if !directory.regions().starts_with(regions) {
+            return Err(Failure::new(CONFIG, format!("the cluster in {} has other regions", directory.path.display()))
+                .hint("omit --regions, or choose another --data-dir"));
+        }
         Ok(directory)
+    }
+
+    /// Returns the region of a node; empty if it has none.
+    pub(super) fn region(&self, number: u16) -> String {
+        std::fs::read_to_string(region_file(&self.path, number)).unwrap_or_default()
+    }
+
+    /// Returns all regions that the cluster has ever had, oldest first.
+    pub(super) fn regions(&self) -> Vec<String> {
+        let mut seen = BTreeSet::new();
+        (1..=self.last_number).map(|number| self.region(number)).filter(|region| seen.insert(region.clone())).collect()
     }
 
     /// Deletes the directory if `open` has created it. For a cluster that did not start.
@@ -74,7 +93,10 @@ impl DevDirectory {
     }
 
     /// Notes that there is a node with `next_number`.
-    pub(super) fn add(&mut self) -> Result<(), Failure> {
+    pub(super) fn add(&mut self, region: &str) -> Result<(), Failure> {
+        if !region.is_empty() {
+            write(&region_file(&self.path, self.next_number()), region)?;
+        }
         write(&self.path.join("nodes"), &format!("{}\n", self.next_number()))?;
         self.last_number = self.next_number();
         Ok(())
@@ -187,12 +209,29 @@ fn log(directory: &Path, node: &str) -> PathBuf {
     directory.join(format!("{node}.log"))
 }
 
+fn region_file(directory: &Path, number: u16) -> PathBuf {
+    directory.join(format!("n{number}.region"))
+}
+
+/// Returns the number of nodes of a new cluster.
+fn first_count(nodes: Option<u16>, regions: &[String]) -> Result<u16, Failure> {
+    if regions.len() > usize::from(REGIONS_MAX) || BTreeSet::from_iter(regions).len() < regions.len() {
+        return Err(Failure::usage(format!("--regions takes at most {REGIONS_MAX} names, each once")));
+    } else if nodes.is_some_and(|nodes| usize::from(nodes) < regions.len()) {
+        return Err(Failure::usage("--nodes counts all regions together, and each needs a node"));
+    }
+    Ok(nodes.unwrap_or(NODES_DEFAULT * regions.len().max(1) as u16))
+}
+
 /// Reads the number of the last node. A new directory gets `nodes` of them.
-fn last_number(directory: &Path, nodes: u16) -> Result<u16, Failure> {
+fn last_number(directory: &Path, nodes: u16, regions: &[String]) -> Result<u16, Failure> {
     let file = directory.join("nodes");
     match std::fs::read_to_string(&file) {
         Ok(text) => text.trim().parse().map_err(|error| Failure::new(CONFIG, format!("{}: {error}", file.display()))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            for (number, region) in (1..=nodes).zip(regions.iter().cycle()) {
+                write(&region_file(directory, number), region)?;
+            }
             write(&file, &format!("{nodes}\n")).map(|()| nodes)
         }
         Err(error) => Err(Failure::file(&file, &error)),
@@ -221,6 +260,7 @@ fn secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
 
 /// The smallest cluster that survives the loss of a node.
 const NODES_DEFAULT: u16 = 3;
+const REGIONS_MAX: u16 = NODES_MAX / NODES_DEFAULT;
 /// Enough to see why a node did not start.
 const LINES_SHOWN: usize = 5;
 
@@ -231,13 +271,22 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_secret_and_size_and_allows_one_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let first = DevDirectory::open(dir.path(), Some(3)).unwrap();
+        let first = DevDirectory::open(dir.path(), Some(3), &[]).unwrap();
         let url = first.url(std::iter::empty()).unwrap();
-        assert_eq!(DevDirectory::open(dir.path(), Some(3)).err().map(|failure| failure.code()), Some("data_dir"));
+        assert_eq!(DevDirectory::open(dir.path(), Some(3), &[]).err().map(|failure| failure.code()), Some("data_dir"));
         drop(first);
-        assert_eq!(DevDirectory::open(dir.path(), Some(5)).err().map(|failure| failure.code()), Some("config"));
-        let again = DevDirectory::open(dir.path(), Some(3)).unwrap();
+        assert_eq!(DevDirectory::open(dir.path(), Some(5), &[]).err().map(|failure| failure.code()), Some("config"));
+        let again = DevDirectory::open(dir.path(), Some(3), &[]).unwrap();
         assert_eq!(again.url(std::iter::empty()).unwrap(), url);
+    }
+
+    #[test]
+    fn a_directory_keeps_its_regions() {
+        let (dir, regions) = (tempfile::tempdir().unwrap(), ["us", "eu"].map(str::to_owned));
+        DevDirectory::open(dir.path(), None, &regions).unwrap().add("ap").unwrap();
+        assert!(DevDirectory::open(dir.path(), None, &regions[1..]).is_err());
+        let again = DevDirectory::open(dir.path(), None, &[]).unwrap();
+        assert_eq!([1, 6, 7].map(|number| again.region(number)), ["us", "eu", "ap"]);
     }
 
     #[cfg(unix)]
@@ -245,7 +294,7 @@ mod tests {
     fn only_the_owner_can_read_the_secret() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
-        let directory = DevDirectory::open(dir.path(), Some(3)).unwrap();
+        let directory = DevDirectory::open(dir.path(), Some(3), &[]).unwrap();
         assert_eq!(directory.secret_file().metadata().unwrap().permissions().mode() & 0o077, 0);
     }
 }

@@ -30,21 +30,21 @@ pub(super) enum FaultCommand {
     },
     /// Drop all packets between these nodes and the others. Clients still reach every node.
     Isolate {
-        /// Names of the nodes, such as n3 or n4,n5. They still reach each other.
+        /// Names of nodes or regions, such as n3, n4,n5 or eu. They still reach each other.
         #[arg(required = true, value_delimiter = ',')]
         nodes: Vec<String>,
-        /// Cut only the links to these nodes.
+        /// Cut only the links to these nodes or regions.
         #[arg(long, value_name = "NODES", value_delimiter = ',')]
         from: Vec<String>,
     },
     /// Delay all packets between a node and the others.
     Delay {
-        /// Name of the node, such as n3.
+        /// Name of a node or region, such as n3 or eu.
         node: String,
         /// The delay in each direction, such as 80ms; at most 10s.
         #[arg(value_parser = duration)]
         delay: Duration,
-        /// Delay only the links to these nodes.
+        /// Delay only the links to these nodes or regions.
         #[arg(long, value_name = "NODES", value_delimiter = ',')]
         to: Vec<String>,
     },
@@ -70,7 +70,8 @@ pub(super) async fn run(command: FaultCommand, dev: &RunningDev<'_>, out: &mut O
         }
     };
     let nodes = give(&dev.access, &order).await?;
-    nodes.iter().filter(|node| names.contains(&node.name)).try_for_each(|node| print(node, state, out))
+    let mut named = nodes.iter().filter(|node| names.contains(&node.name) || names.contains(&node.region));
+    named.try_for_each(|node| print(node, state, out))
 }
 
 /// Parses a whole number with the unit `ms`, `s`, `m` or `h`.

@@ -18,7 +18,7 @@ pub(super) fn print(
     if out.is_json() {
         let nodes = info.nodes.iter().map(|node| {
             json!({
-                "name": node.name, "address": node.address, "pid": node.pid,
+                "name": node.name, "address": node.address, "region": node.region, "pid": node.pid,
                 "data_dir": directory.data(&node.name), "log": directory.log(&node.name),
             })
         });
@@ -60,7 +60,7 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
     let serve = if info.nodes.len() == 1 { "node serves" } else { "nodes serve" };
     out.line(format_args!("\n{} {serve}; data and logs are in {}", info.nodes.len(), directory.path().display()))?;
     for node in &info.nodes {
-        out.line(format_args!("  {}  {}  pid {}", node.name, node.address, node.pid))?;
+        out.line(format!("  {}  {}  pid {}  {}", node.name, node.address, node.pid, node.region).trim_end())?;
     }
 
     out.line("\nClients connect to")?;
@@ -92,6 +92,10 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
     let place = if here { String::new() } else { format!(" --data-dir '{}'", directory.path().display()) };
     let last = info.nodes.last().map_or("", |node| &node.name);
     out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove, isolate, heal, chaos"))?;
+    if let Some(node) = info.nodes.last().filter(|node| !node.region.is_empty()) {
+        out.line(format_args!("  {shoal} dev isolate {}{place}", node.region))?;
+        out.line(format_args!("  {shoal} region status"))?;
+    }
 
     if let Some(node) = info.nodes.first().filter(|_| info.login.is_some()) {
         let header = format!("Authorization: Bearer $({shoal} dev token ada{place})");

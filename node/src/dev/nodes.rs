@@ -39,7 +39,8 @@ impl DevNodes {
 
     /// Starts all nodes of the directory, or none if a port is in use.
     pub(super) async fn start_all(&mut self) -> Result<(), Failure> {
-        self.children = self.directory.numbers().map(|number| self.child(number)).collect::<Result<_, _>>()?;
+        let numbers: Vec<u16> = self.directory.numbers().collect();
+        self.children = numbers.into_iter().map(|number| self.child(number)).collect::<Result<_, _>>()?;
         // After a `shoal dev` that was killed, the old nodes need some time to end.
         let patience = if self.directory.was_abandoned() { STOP_WITHIN } else { Duration::ZERO };
         let addresses = self.running_first();
@@ -93,7 +94,7 @@ impl DevNodes {
                 }
                 Ok(())
             }
-            NodeOrder::Add => self.add().await,
+            NodeOrder::Add(region) => self.add(region.clone()).await,
             NodeOrder::Remove(name) => {
                 let index = self.find(name)?;
                 self.stop(index).await?;
@@ -176,17 +177,18 @@ impl DevNodes {
         Ok(())
     }
 
-    async fn add(&mut self) -> Result<(), Failure> {
+    async fn add(&mut self, region: Option<String>) -> Result<(), Failure> {
         if self.children.len() >= usize::from(NODES_MAX) {
             return Err(Failure::usage(format!("a development cluster has at most {NODES_MAX} nodes")));
         }
         if !self.children.iter().any(Child::is_running) {
             return Err(Failure::usage("a new node cannot join while all nodes are stopped; start one first"));
         }
-        let mut child = self.child(self.directory.next_number())?;
-        free(&[child.address], Duration::ZERO).await?;
+        let number = self.directory.next_number();
+        free(&[self.address(number)?], Duration::ZERO).await?;
 
-        self.directory.add()?;
+        self.directory.add(region.as_ref().unwrap_or(&self.children[0].region))?;
+        let mut child = self.child(number)?;
         let addresses = [self.running_first(), vec![child.address]].concat();
         let spawned = child
             .spawn(&addresses, &self.links)
@@ -195,12 +197,20 @@ impl DevNodes {
         spawned
     }
 
-    fn child(&self, number: u16) -> Result<Child, Failure> {
+    /// Prepares a node and its links.
+    fn child(&mut self, number: u16) -> Result<Child, Failure> {
+        let child = Child::new(&self.directory, number, self.address(number)?, &self.common)?;
+        let region = self.directory.regions().iter().position(|region| *region == child.region);
+        self.links.place(child.address, region.unwrap_or(0));
+        Ok(child)
+    }
+
+    fn address(&self, number: u16) -> Result<SocketAddr, Failure> {
         let port = self.port_base.checked_add(number - 1);
         let port = port.ok_or_else(|| {
             Failure::usage(format!("there are fewer than {number} ports from {} on; lower --port-base", self.port_base))
         })?;
-        Child::new(&self.directory, number, SocketAddr::from((Ipv4Addr::LOCALHOST, port)), &self.common)
+        Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
     }
 
     fn find(&self, name: &str) -> Result<usize, Failure> {

@@ -58,7 +58,15 @@ has lost its volume must learn from another that the cluster exists.
 name: $(POD)
 listen: 0.0.0.0:7400
 advertise_peer: $(POD).{{ $ring }}
+{{- with .Values.region }}
+region: {{ quote . }}
+{{- end }}
+{{- if .Values.join }}
+# No pod of this release is a seed, so they cannot found a cluster of their own.
+seeds: {{ join "," .Values.join | quote }}
+{{- else }}
 seeds: {{ range until 3 }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $ring }}{{ end }}
+{{- end }}
 # Kubernetes stops a pod and removes it from the Service at the same time. Requests still arrive for a moment.
 shutdown_delay_ms: 10000
 web_origins: {{ include "shoal.origins" . | quote }}

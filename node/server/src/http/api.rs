@@ -155,6 +155,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/members", get(cluster::members)),
         ("get", "/v1/layouts", get(cluster::layouts)),
         ("get", "/v1/history", get(super::history::show)),
+        ("get", "/v1/regions", get(cluster::regions)),
         ("get", "/v1/repair", get(cluster::repair)),
         ("get", "/v1/collections", get(cluster::collections)),
         ("get", "/v1/explain/{*address}", get(cluster::explain)),

@@ -68,6 +68,9 @@ impl Middleware {
         if is_readable {
             allow_origin(response.headers_mut(), origin, is_preflight);
         }
+        if let Some(region) = &self.site.web.region {
+            response.headers_mut().insert("shoal-region", region.clone());
+        }
         if lame_duck.has_begun() {
             // A response that changes the protocol has this header already.
             response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
@@ -144,7 +147,7 @@ fn allow_origin(headers: &mut HeaderMap, origin: Option<HeaderValue>, is_preflig
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(
             ACCESS_CONTROL_EXPOSE_HEADERS,
-            HeaderValue::from_static("etag, retry-after, shoal-context, x-request-id"),
+            HeaderValue::from_static("etag, retry-after, shoal-context, shoal-region, x-request-id"),
         );
     }
     if is_preflight {

@@ -172,6 +172,10 @@ impl From<RequestError> for Problem {
             problem.with(json!({ "command": command }))
         } else if let RequestError::IdempotencyKeyRefused { idempotency_key: key } = error {
             problem.with(json!({ "idempotency_key": format!("{:x}:{}", key.slot, key.stamp.0) }))
+        } else if let RequestError::Unavailable { region: Some(region), .. } = error {
+            problem.with(json!({ "region": region }))
+        } else if let RequestError::WrongRegion { regions, addresses } = error {
+            problem.with(json!({ "regions": regions, "addresses": addresses }))
         } else if let RequestError::Overloaded { resource, .. } = error {
             problem.with(json!({ "resource": resource.name() }))
         } else if let RequestError::QuotaExceeded { quota, scope, limit } = error {

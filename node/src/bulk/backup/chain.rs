@@ -85,7 +85,7 @@ impl Chain {
 impl KeyspaceContent {
     fn new(saved: &Saved) -> Self {
         let (name, id, open) = (saved.name.clone(), saved.id.clone(), (0..saved.partitions.len()).collect());
-        let (settings, indexes, quotas) = (saved.settings, saved.indexes.clone(), saved.quotas.clone());
+        let (settings, indexes, quotas) = (saved.settings.clone(), saved.indexes.clone(), saved.quotas.clone());
         Self { name, settings, indexes, quotas, bases: Vec::new(), changes: Vec::new(), bytes: 0, id, open }
     }
 

@@ -128,7 +128,7 @@ impl Manifest {
         let saved = |info: &KeyspaceInfo| Saved {
             name: info.name.clone(),
             id: info.id.to_string(),
-            settings: KeyspaceSettings(info.spec),
+            settings: info.into(),
             indexes: Vec::new(),
             quotas: SavedQuotas::new(),
             parts: Vec::new(),
@@ -163,7 +163,7 @@ impl Manifest {
     pub(super) fn resume(&mut self, unfinished: &Self) {
         for saved in &mut self.keyspaces {
             if let Some(earlier) = unfinished.keyspace(&saved.id) {
-                *saved = Saved { settings: saved.settings, ..earlier.clone() };
+                *saved = Saved { settings: saved.settings.clone(), ..earlier.clone() };
             }
         }
     }

@@ -7,6 +7,7 @@
 //! otherwise apply to values that have none.
 
 mod batches;
+mod placement;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -138,7 +139,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
             counts.note_left_out();
         }
-        if saved.settings.0.kind.has_versions() {
+        if saved.settings.spec.kind.has_versions() {
             note(format_args!(
                 "note: the backup has no locks, and its sequences repeat the numbers that were taken since; \
                  stop earlier holders and advance the sequences before clients use {into}"
@@ -198,9 +199,12 @@ impl Restore<'_> {
     /// Determines the state of the keyspace to restore into, and fails if the restore must not write to it.
     async fn look(&self, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<TargetState, Failure> {
         let info = match self.client.show_keyspace(into.as_str()).await {
-            Err(error) if error.code() == "unknown_keyspace" && !self.args.as_new => return Ok(TargetState::Nothing),
+            Err(error) if error.code() == "unknown_keyspace" && !self.args.as_new => {
+                return placement::check_new(&self.client, saved, into).await.map(|()| TargetState::Nothing);
+            }
             found => found?,
         };
+        placement::check_existing(saved, &info)?;
         if self.memory_of(saved, &info).exists() {
             return Ok(TargetState::Begun);
         }
@@ -211,7 +215,7 @@ impl Restore<'_> {
                 let hint = format!("`shoal keyspace set {into} --ttl none` removes it; set it again after the restore");
                 return Err(Failure::new(CONFIG, failure).hint(hint));
             }
-            let is_same = info.spec.layout == saved.settings.0.layout;
+            let is_same = info.spec.layout == saved.settings.spec.layout;
             let failure =
                 || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));
             return if is_same { Ok(TargetState::Living) } else { Err(failure()) };
@@ -229,7 +233,7 @@ impl Restore<'_> {
         }
 
         let here = info.spec;
-        let there = saved.settings.0;
+        let there = saved.settings.spec;
         // A default ttl would shorten the life of values without an expiry. An expiring keyspace has no such values.
         let is_ttl_right = here.ttl_s().is_none() || here.ttl_max_s().is_some();
         let kind = here.changed(there.quorum(), there.ttl_s()).map(|spec| spec.kind);
@@ -254,11 +258,12 @@ impl Restore<'_> {
         into: &KeyspaceName,
         there: TargetState,
     ) -> Result<LineCounts, Failure> {
-        let settings = saved.settings.0;
+        let settings = saved.settings.spec;
         match there {
             TargetState::Nothing => {
                 let ttl_s = settings.ttl_max_s().and(settings.ttl_s());
-                self.client.create_keyspace(into.as_str(), settings.with_ttl(ttl_s)).await?;
+                let area = placement::area(saved, into);
+                self.client.create_keyspace_in(into.as_str(), settings.with_ttl(ttl_s), area).await?;
             }
             TargetState::Empty | TargetState::Living => {}
             TargetState::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
@@ -289,7 +294,8 @@ impl Restore<'_> {
         if !self.args.as_new {
             // Quotas come after the records, because the saved data can exceed them.
             quotas::restore(&saved.quotas, &self.client, into).await?;
-            let change = KeyspaceChange { quorum: Some(settings.quorum()), ttl_s: Some(settings.ttl_s()), level: None };
+            let level = Some(settings.level).filter(|level| !level.is_local());
+            let change = KeyspaceChange { quorum: Some(settings.quorum()), ttl_s: Some(settings.ttl_s()), level };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
         Ok(finished.lines)

@@ -53,7 +53,7 @@ impl DevNodes {
         if delay > DELAY_MAX {
             return Err(Failure::usage(format!("a delay is at most {} s", DELAY_MAX.as_secs())));
         }
-        let group = [self.children[self.find(name)?].address];
+        let group = self.addresses(&[name.to_owned()])?;
         let others = self.other_side(&group, to)?;
         self.links.delay(&group, &others, delay);
         note(format_args!("fault: delay {name} by {} ms", delay.as_millis()));
@@ -78,8 +78,15 @@ impl DevNodes {
         self.has_chaos && !matches!(lock_chaos(self.directory.path()), Ok(None))
     }
 
+    /// Returns the addresses of the named nodes, and of all nodes in the named regions.
     fn addresses(&self, names: &[String]) -> Result<Vec<SocketAddr>, Failure> {
-        names.iter().map(|name| self.find(name).map(|index| self.children[index].address)).collect()
+        let mut addresses = Vec::new();
+        for name in names {
+            let inside = self.children.iter().filter(|child| child.region == *name && !name.is_empty());
+            let inside: Vec<_> = inside.map(|child| child.address).collect();
+            addresses.extend(if inside.is_empty() { vec![self.children[self.find(name)?].address] } else { inside });
+        }
+        Ok(addresses)
     }
 
     /// Returns the addresses of the named nodes, or without names of all nodes.

@@ -33,6 +33,7 @@ mod policy;
 mod program;
 mod quotas;
 mod refusals;
+mod regions;
 mod repair;
 mod secrets;
 mod servers;

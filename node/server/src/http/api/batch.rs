@@ -145,7 +145,8 @@ async fn one(
 
     let Some((terms, change)) = write else {
         check_capacity(bytes_count.load(Relaxed))?;
-        let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms, r#as: writing.r#as };
+        let reading =
+            ReadParameters { r: None, level: writing.level, timeout_ms: writing.timeout_ms, r#as: writing.r#as };
         let record = target.read(caller, &reading, seen.into()).await?.record?;
         let response = ItemResponse::Read { status: OK, record };
         // Other items may have been read at the same time, so the size is checked again.

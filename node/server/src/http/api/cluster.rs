@@ -13,7 +13,7 @@ use shoal_storage::RowCounts;
 
 use super::{AddressedObject, HttpCaller, Problem, path};
 use crate::json::record::Name;
-use crate::json::reports::{self, ExplainedKey};
+use crate::json::reports::{self, ExplainedKey, RegionsDocument};
 
 pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
@@ -34,6 +34,14 @@ pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> 
     let mut document = reports::layouts(&layouts);
     document["transfer"] = json!(reports::total_progress(&views(&caller).await?));
     Ok(Json(document))
+}
+
+pub(super) async fn regions(caller: HttpCaller) -> Result<Json<RegionsDocument>, Problem> {
+    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Regions(None))).await?;
+    let ClientResponse::Regions(views) = response else { return Err(Problem::senseless()) };
+    let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
+    let ClientResponse::Layouts(layouts) = response else { return Err(Problem::senseless()) };
+    Ok(Json(RegionsDocument::new(views, &layouts)))
 }
 
 pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {

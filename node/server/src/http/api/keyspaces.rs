@@ -46,9 +46,12 @@ pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result
 }
 
 pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
-    let settings: KeyspaceSettings =
+    let KeyspaceSettings { spec, mut area } =
         settings(&body, r#"a keyspace, such as {"conflict": "siblings"} or {"consistent": true}"#)?;
-    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.0, area: None });
+    if let Some(area) = area.as_mut().filter(|area| area.name.is_empty()) {
+        area.name.clone_from(&name);
+    }
+    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec, area });
     let info = one(&caller, request).await?;
     Ok((CREATED, Json(KeyspaceDocument::from(&info))).into_response())
 }

@@ -34,7 +34,7 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         return changes::watch(caller, info, collection, changes::start(watch, headers)?).await;
     }
 
-    let ListParameters { r, timeout_ms, prefix, from, to, limit, cursor, reverse, keys, r#as } = listing;
+    let ListParameters { r, level, timeout_ms, prefix, from, to, limit, cursor, reverse, keys, r#as } = listing;
     let scan = Scan {
         keyspace: info.id,
         scope: collection.map_or(ScanScope::Keyspace, ScanScope::Collection),
@@ -50,7 +50,7 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         limit: limit.unwrap_or(ROWS_COUNT),
         values: !keys,
         r,
-        level: None,
+        level,
     };
     let page = page(&caller, &info, r, timeout_ms, DataRequest::Scan(scan)).await?;
     let rest = continuation(&page);

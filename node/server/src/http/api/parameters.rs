@@ -10,6 +10,7 @@ use axum::http::Uri;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::client::QuorumMode;
+use shoal_protocol::region::Level;
 use shoal_protocol::time::WallTime;
 
 use super::Problem;
@@ -27,6 +28,7 @@ pub(super) struct NoParameters {}
 pub(super) struct ReadParameters {
     /// Replies to wait for.
     pub(super) r: Option<u8>,
+    pub(super) level: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
     pub(super) r#as: Representation,
 }
@@ -37,6 +39,7 @@ pub(super) struct ReadParameters {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct QueryParameters {
     pub(super) r: Option<u8>,
+    pub(super) level: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
 }
 
@@ -61,6 +64,7 @@ pub(super) struct WriteParameters {
     pub(super) w: Option<u8>,
     /// `sloppy`: acks of fallbacks count, too.
     pub(super) quorum: Option<QuorumParameter>,
+    pub(super) level: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
     /// Lifetime of register values, in seconds.
     pub(super) expires_in: Option<NonZeroU32>,
@@ -86,13 +90,14 @@ impl WriteParameters {
 pub(super) struct DeleteParameters {
     w: Option<u8>,
     quorum: Option<QuorumParameter>,
+    level: Option<Level>,
     timeout_ms: Option<u32>,
     r#as: Representation,
 }
 
 impl From<DeleteParameters> for WriteParameters {
-    fn from(DeleteParameters { w, quorum, timeout_ms, r#as }: DeleteParameters) -> Self {
-        Self { w, quorum, timeout_ms, r#as, expires_in: None, expires_at: None }
+    fn from(DeleteParameters { w, quorum, level, timeout_ms, r#as }: DeleteParameters) -> Self {
+        Self { w, quorum, level, timeout_ms, r#as, expires_in: None, expires_at: None }
     }
 }
 
@@ -103,6 +108,7 @@ impl From<DeleteParameters> for WriteParameters {
 pub(super) struct ListParameters {
     /// Replies to wait for.
     pub(super) r: Option<u8>,
+    pub(super) level: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
     pub(super) prefix: Option<String>,
     /// The least key.

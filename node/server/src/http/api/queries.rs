@@ -19,7 +19,7 @@ use crate::json::document::FieldsRow;
 
 /// Responds with one page of a query.
 pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
-    let QueryParameters { r, timeout_ms } = parameters::read(&uri)?;
+    let QueryParameters { r, level, timeout_ms } = parameters::read(&uri)?;
     let (info, collection) = listing::scope(&caller, &uri).await?;
     let QueryForm { query, limit, cursor, from, to, prefix, count } =
         caller.beside(body.len(), move || read(&body)).await??;
@@ -37,7 +37,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         limit: limit.unwrap_or(if count { SCAN_LIMIT_MAX } else { ROWS_COUNT }),
         values: !count,
         r,
-        level: None,
+        level,
     };
     let (aggregates, is_whole) = (query.aggregates.clone(), query.select.is_empty());
     let request = DataRequest::Find(Box::new(Find { scan, query, count }));

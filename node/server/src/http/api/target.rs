@@ -147,7 +147,7 @@ impl AddressedObject {
                 context: seen.into(),
                 w: writing.w,
                 quorum,
-                level: None,
+                level: writing.level,
             };
             let written = if let Some(WriteNumber { session, number }) = numbered {
                 let request = DataRequest::Numbered { operate: Box::new(operate), number };
@@ -199,7 +199,7 @@ impl AddressedObject {
         min_ctx: Option<EncodedContext>,
         footprint: Option<Footprint>,
     ) -> Result<Got, Problem> {
-        let get = Get { place: self.place.clone(), r: reading.r, min_ctx, level: None };
+        let get = Get { place: self.place.clone(), r: reading.r, min_ctx, level: reading.level };
         let get = match footprint {
             Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
             None => DataRequest::Get(get),

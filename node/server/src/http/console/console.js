@@ -48,6 +48,7 @@ async function survey() {
   const status = await fetchJson('/v1/status', { withinMs: STATUS_WITHIN_MS });
   const state = { status, failures: [] };
   const parts = isLimited ? {} : { views: fetchJson('/v1/members'), layouts: fetchJson('/v1/layouts'), repair: fetchJson('/v1/repair'), history: fetchJson('/v1/history'), metrics: send('/metrics') };
+  if (!isLimited && status.members.some(({ region }) => region)) parts.regions = fetchJson('/v1/regions');
   const collect = ([name, response]) => response.then((value) => (state[name] = value), (error) => state.failures.push(error));
   await Promise.all(Object.entries(parts).map(collect));
   isLimited ||= state.failures.some((error) => error.status === 403);

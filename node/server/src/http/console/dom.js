@@ -1,6 +1,6 @@
 // Builds elements, and formats numbers. Text is never read as HTML.
 
-const SVG = new Set(['svg', 'path', 'line']);
+const SVG = new Set(['svg', 'path', 'line', 'circle', 'text']);
 const FOCUSABLE = 'a, button, [tabindex]';
 
 const isShown = (child) => child !== null && child !== undefined && child !== false;

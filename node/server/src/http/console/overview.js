@@ -2,9 +2,12 @@
 
 import { chart } from './chart.js';
 import { badge, bytes, card, faint, link, make, number, percentDone, remark, table, total, update } from './dom.js';
+import { regionsView } from './regions.js';
 
 const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Response time'];
 const FAULTS = { disk_full: 'disk full', disk_stalled: 'disk hangs', store_failed: 'store failed' };
+
+const zone = (role) => (role?.region ? `${role.region}/${role.zone}` : role?.zone);
 
 export function overviewPage(page) {
   const charts = [
@@ -28,12 +31,16 @@ export function overviewPage(page) {
   ];
   const [about, members] = [remark(), make('div', { id: 'members' })];
   const grid = make('div', { class: 'charts' }, charts.map(({ element }) => element));
-  const body = make('div', { class: 'page', hidden: true }, grid, about, card('Nodes', members));
+  const world = make('div', { id: 'regions' });
+  const worldCard = card('Regions', world);
+  const body = make('div', { class: 'page', hidden: true }, grid, about, worldCard, card('Nodes', members));
   page.append(make('h1', { class: 'unseen' }, 'Overview'), body);
 
   let earlier;
-  return ({ status, nodes, history, metrics, at }) => {
+  return ({ status, nodes, history, metrics, regions, at }) => {
     body.hidden = false;
+    worldCard.hidden = !regions?.links.length;
+    if (!worldCard.hidden) update(world, regionsView(regions));
     grid.hidden = about.hidden = !history;
     if (history) charts.forEach(({ show }) => show(history));
     update(about, `The charts show ${status.name} since its start, for one hour at most: its disk, and the reads and writes of single keys that clients sent to it.`);
@@ -41,7 +48,7 @@ export function overviewPage(page) {
     const now = metrics && { at, replicas: replicaTimes(metrics) };
     const all = total(nodes, (node) => node.place?.partitions_after ?? 0);
     const absentFirst = nodes.toSorted((one, other) => one.responds - other.responds);
-    const rows = absentFirst.map((node) => [name(node), health(node), node.place?.role?.zone ?? node.member?.zone, share(node, all), ...load(node, earlier, now)]);
+    const rows = absentFirst.map((node) => [name(node), health(node), zone(node.place?.role ?? node.member), share(node, all), ...load(node, earlier, now)]);
     const legend = remark(`Requests are those that ${status.name} has sent to each replica in the last seconds.`);
     update(members, rows.length > 0 ? [table(HEADS, rows), legend] : faint('No node is known yet.'));
     earlier = now;

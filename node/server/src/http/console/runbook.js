@@ -7,6 +7,8 @@ const TITLES = {
   'lost-node': 'A node is lost',
   'away-node': 'A node is down for days',
   'split-network': 'A network partition',
+  'lost-region': 'A region is lost',
+  'slow-link': 'A link between regions is slow',
   'full-disk': 'A disk is full',
   'damaged-disk': 'A disk is damaged',
   'stalled-repair': 'Repair is stalled',

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
-use shoal_protocol::region::Level;
+use shoal_protocol::region::{Area, Level};
 
 /// A keyspace with its name and id.
 #[derive(Serialize)]
@@ -15,9 +15,15 @@ pub struct KeyspaceDocument {
     settings: KeyspaceSettings,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// All that is needed to create a keyspace, except its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "SettingsMembers", into = "SettingsMembers")]
-pub struct KeyspaceSettings(pub KeyspaceSpec);
+pub struct KeyspaceSettings {
+    /// Its class has only `n`, `r` and `w`; the rest is chosen by the cluster.
+    pub spec: KeyspaceSpec,
+    /// Where it is stored. An empty name stands for that of the keyspace.
+    pub area: Option<Area>,
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,6 +51,14 @@ struct SettingsMembers {
     /// Left out unless it is set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     no_dictionary: bool,
+    #[serde(default, skip_serializing_if = "Level::is_local")]
+    level: Level,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    regions: Vec<String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    area: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    confined: bool,
 }
 
 const fn three() -> u8 {
@@ -84,12 +98,21 @@ mod majority {
 
 impl From<&KeyspaceInfo> for KeyspaceDocument {
     fn from(info: &KeyspaceInfo) -> Self {
-        Self { name: info.name.to_string(), id: info.id.to_string(), settings: KeyspaceSettings(info.spec) }
+        Self { name: info.name.to_string(), id: info.id.to_string(), settings: info.into() }
+    }
+}
+
+impl From<&KeyspaceInfo> for KeyspaceSettings {
+    fn from(info: &KeyspaceInfo) -> Self {
+        let ReplicationClass { n, r, w, .. } = info.spec.class;
+        Self { spec: KeyspaceSpec { class: ReplicationClass::new(n, r, w), ..info.spec }, area: info.area.clone() }
     }
 }
 
 impl From<KeyspaceSettings> for SettingsMembers {
-    fn from(KeyspaceSettings(spec): KeyspaceSettings) -> Self {
+    fn from(KeyspaceSettings { spec, area }: KeyspaceSettings) -> Self {
+        let (area, regions, confined) =
+            area.map(|area| (area.name, area.regions, area.is_confined)).unwrap_or_default();
         let size = |size| if size == 0 { Size::Majority } else { Size::Count(size) };
         let (conflict, consistent) = match spec.kind {
             KeyspaceKind::Merging { conflict, .. } => (Some(conflict), false),
@@ -106,6 +129,10 @@ impl From<KeyspaceSettings> for SettingsMembers {
             ttl: spec.ttl_s(),
             ttl_max: spec.ttl_max_s(),
             no_dictionary: spec.no_dictionary,
+            level: spec.level,
+            regions,
+            area,
+            confined,
         }
     }
 }
@@ -127,14 +154,13 @@ impl TryFrom<SettingsMembers> for KeyspaceSettings {
         };
 
         let class = ReplicationClass::new(settings.n, size(settings.r), size(settings.w));
-        Ok(Self(KeyspaceSpec {
-            class,
-            layout,
-            kind,
-            no_dictionary,
-            // TODO(gops): the level and the regions.
-            level: Level::Local,
-        }))
+        let SettingsMembers { level, regions, area: name, confined: is_confined, .. } = settings;
+        let is_placed = !regions.is_empty() || !name.is_empty();
+        if is_confined && !is_placed {
+            return Err("`confined` needs `regions`");
+        }
+        let spec = KeyspaceSpec { class, layout, kind, no_dictionary, level };
+        Ok(Self { spec, area: is_placed.then_some(Area { name, regions, is_confined }) })
     }
 }
 
@@ -145,9 +171,11 @@ mod tests {
     #[test]
     fn settings_name_one_kind_and_only_what_it_allows() {
         let read = |members: &str| serde_json::from_str::<KeyspaceSettings>(&format!("{{{members}}}")).ok();
-        assert_eq!(read(r#""consistent":true"#).unwrap().0.kind, KeyspaceKind::Consistent);
-        assert_eq!([r#""consistent":false"#, r#""conflict":"refuse""#].map(read), [None; 2]);
-        for other in [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl":1"#, r#""ttl_max":1"#] {
+        assert_eq!(read(r#""consistent":true"#).unwrap().spec.kind, KeyspaceKind::Consistent);
+        assert_eq!([r#""consistent":false"#, r#""conflict":"refuse""#].map(read), [None, None]);
+        for other in
+            [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl":1"#, r#""ttl_max":1"#, r#""confined":true"#]
+        {
             assert_eq!(read(&format!(r#""consistent":true,{other}"#)), None);
         }
     }

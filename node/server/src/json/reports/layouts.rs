@@ -9,7 +9,7 @@ use shoal_protocol::layout::{NodeRole, NodeState};
 pub fn layouts(layouts: &Layouts) -> Json {
     let role = |role: &NodeRole, has_left: bool| {
         let state = if has_left { "left" } else { role_word(role.state) };
-        json!({ "zone": role.zone, "weight": role.weight, "state": state })
+        json!({ "region": role.region, "zone": role.zone, "weight": role.weight, "state": state })
     };
     let node = |node: &LayoutNode| {
         let published = node.role.as_ref().map(|one| role(one, node.has_left));
@@ -34,7 +34,7 @@ pub fn layouts(layouts: &Layouts) -> Json {
         "nodes": layouts.nodes.iter().map(node).collect::<Vec<_>>(),
         "moves": layouts.moves.iter().map(|moves| json!({
             "n": moves.class.n, "r": moves.class.r, "w": moves.class.w, "partitions": moves.partitions,
-            "bytes": moves.bytes,
+            "area": moves.class.area, "spread": moves.class.is_spread, "bytes": moves.bytes,
         })).collect::<Vec<_>>(),
         "waits": layouts.waits.iter().map(wait).collect::<Vec<_>>(),
         "parting": texts(&layouts.parting),

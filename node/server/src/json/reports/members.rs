@@ -44,7 +44,7 @@ pub fn members(members: &[MemberStatus]) -> Json {
                 "weight": member.endpoint.weight, "addresses": member.endpoint.addresses,
                 "state": state_word(member.liveness), "linked": member.linked, "version": member.version,
                 "in_layout": member.in_layout, "catching_up": member.catching_up,
-                "condition": condition_word(member.condition),
+                "condition": condition_word(member.condition), "region": member.endpoint.region,
                 "round_trip_us": member.round_trip_us, "progress": member.progress,
                 "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
             })

@@ -56,7 +56,9 @@ fn document(view: &RepairView, names: &Names) -> Json {
     let amount = |amount: &Amount| json!({ "keys": amount.keys, "bytes": amount.bytes });
     let partition = |partition: &Partition| {
         let class = partition.class;
-        json!({ "n": class.n, "r": class.r, "w": class.w, "index": partition.index })
+        json!({
+            "n": class.n, "r": class.r, "w": class.w, "area": class.area, "spread": class.is_spread, "index": partition.index,
+        })
     };
 
     let exchange = |one: &ExchangeStatus| {

@@ -398,7 +398,7 @@ def main():
     groups(*(Described(sys.argv[5], description, token) for token in sys.argv[6:]))
 
     # Every described operation has responded by now, and takes exactly the described parameters.
-    for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "repair", "tenants", "openapi.json"]:
+    for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "regions", "repair", "tenants", "openapi.json"]:
         expect(shoal.call("GET", f"/v1/{path}")[0], 200)
     expect(description.silent, set())
     for method, path, names in description.parameters():

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::program::{Dev, Place, Ports, runs, signal};
 
 /// Sends a request, and returns the status and the whole response.
-fn http(address: &str, line: &str, headers: &[&str], body: &str) -> Option<(u16, String)> {
+pub(super) fn http(address: &str, line: &str, headers: &[&str], body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     let headers = headers.iter().fold(String::new(), |all, header| all + header + "\r\n");
     let request = format!("{line} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());

@@ -1,0 +1,242 @@
+//! `shoal region` and `shoal area`: the lag between regions, and changes to where data is stored.
+//!
+//! Source: docs/regions.md. Invariant: `sync` succeeds only if all members confirm it in one response.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use shoal_client::Client;
+use shoal_protocol::cluster::LayoutChange;
+use shoal_protocol::region::{Area, RegionSync, RegionView, check_name};
+use shoal_server::json::reports::RegionsDocument;
+
+use super::layout::{self, Wait};
+use super::status::or_dash;
+use super::waiting::{NOTE_PERIOD, patiently};
+use crate::connection::{Connect, seconds};
+use crate::terminal::failure::{Failure, INCOMPLETE, NOT_FOUND, SYSTEM};
+use crate::terminal::output::{Output, note, plural};
+use crate::terminal::progress::span;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum RegionCommand {
+    /// Print the regions, and the round trip and the lag from each to each other one.
+    Status,
+    /// Wait until all earlier writes have reached all regions of their keyspaces, except undelivered hints. All nodes must run.
+    Sync {
+        /// Wait only for the writes that this region has.
+        #[arg(long, value_name = "REGION", value_parser = name)]
+        from: Option<String>,
+        /// Fail after this time [default: never].
+        #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+        within: Option<Duration>,
+    },
+    /// Take a region out of all keyspaces, and let its nodes leave.
+    Remove {
+        /// The region.
+        #[arg(value_parser = name)]
+        region: String,
+        /// The region is lost: give up the writes and the keyspaces that only it has.
+        #[arg(long)]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Name the region of a cluster that began without one. No data moves.
+    Name {
+        /// The name, which never changes.
+        #[arg(value_parser = name)]
+        region: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum AreaCommand {
+    /// List the areas with their regions and keyspaces.
+    List,
+    /// Change the regions of all keyspaces in an area. Requests are served meanwhile.
+    #[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["regions", "confined"])))]
+    Set {
+        /// The area; `default` has the keyspaces that were created without --regions.
+        #[arg(value_parser = name)]
+        area: String,
+        #[command(flatten)]
+        settings: AreaChange,
+    },
+}
+
+// What is not given stays as it is.
+#[derive(Debug, clap::Args)]
+pub(crate) struct AreaChange {
+    /// All regions that are to store the data, such as eu,us. The others hand their copies over, and delete them.
+    #[arg(long, value_delimiter = ',', value_parser = name)]
+    regions: Vec<String>,
+    /// Whether nodes in other regions refuse requests for the data.
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    confined: Option<bool>,
+    /// Wait until the data has moved.
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(crate) async fn region(command: RegionCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let client = connect.open().await?;
+    let (change, Wait { wait }) = match command {
+        RegionCommand::Status => return status(&client, out).await,
+        RegionCommand::Sync { from, within } => {
+            sync(&client, from, within).await?;
+            return if out.is_json() { out.document(&json!({ "synced": true })) } else { out.line("synced") };
+        }
+        RegionCommand::Remove { region, accept_data_loss, wait } => {
+            for member in client.status().await?.members.iter().filter(|member| member.endpoint.region == region) {
+                layout::until_down(&client, member.endpoint.node).await?;
+            }
+            (LayoutChange::RemoveRegion { region, accept_data_loss }, wait)
+        }
+        RegionCommand::Name { region, wait } => (LayoutChange::NameRegion(region), wait),
+    };
+    layout::print(&client, &layout::apply(&client, change, wait).await?, out).await
+}
+
+pub(crate) async fn area(command: AreaCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let client = connect.open().await?;
+    if let AreaCommand::Set { area, settings } = command {
+        let known = client.layouts().await?.areas.into_iter().find(|known| known.name == area);
+        let hint = if area == Area::DEFAULT { NAME_FIRST } else { "`shoal keyspace create --regions` creates one" };
+        let known = known.ok_or_else(|| Failure::new(NOT_FOUND, format!("area `{area}` not found")).hint(hint))?;
+        settings.apply(&client, known).await?;
+    }
+
+    let mut rows = vec![["AREA", "REGIONS", "KEYSPACES"].map(str::to_owned).to_vec()];
+    for area in client.layouts().await?.areas {
+        let keyspaces = keyspaces_in(&client, &area).await?;
+        rows.push(vec![area.name.clone(), regions_text(&area), keyspaces.join(", ")]);
+        if out.is_json() {
+            let Area { name, regions, is_confined } = area;
+            out.document(
+                &json!({ "name": name, "regions": regions, "confined": is_confined, "keyspaces": keyspaces }),
+            )?;
+        }
+    }
+    if out.is_json() { Ok(()) } else { out.table(&rows) }
+}
+
+impl AreaChange {
+    /// Returns the area that this change applies to, if it changes anything. No other keyspace may move with it.
+    pub(super) async fn own_area(&self, client: &Client, keyspace: &str) -> Result<Option<Area>, Failure> {
+        if self.regions.is_empty() && self.confined.is_none() {
+            return Ok(None);
+        }
+        let area = client.show_keyspace(keyspace).await?.area;
+        let area =
+            area.ok_or_else(|| Failure::usage(format!("`{keyspace}` is in no named region")).hint(NAME_FIRST))?;
+        if area.name == Area::DEFAULT || keyspaces_in(client, &area).await?.len() > 1 {
+            let name = &area.name;
+            return Err(Failure::usage(format!("`{keyspace}` shares its regions with all keyspaces of area `{name}`"))
+                .hint(format_args!("`shoal area set {name}` changes them together; `shoal area list` names them")));
+        }
+        Ok(Some(area))
+    }
+
+    pub(super) async fn apply(self, client: &Client, mut area: Area) -> Result<(), Failure> {
+        if !self.regions.is_empty() {
+            area.regions = self.regions;
+        }
+        area.is_confined = self.confined.unwrap_or(area.is_confined);
+        layout::apply(client, LayoutChange::SetArea(area), self.wait).await.map(drop)
+    }
+}
+
+async fn keyspaces_in(client: &Client, area: &Area) -> Result<Vec<String>, Failure> {
+    let all = client.list_keyspaces().await?;
+    let inside = all.iter().filter(|info| info.area.as_ref().is_some_and(|own| own.name == area.name));
+    Ok(inside.map(|info| info.name.to_string()).collect())
+}
+
+async fn status(client: &Client, out: &mut Output) -> Result<(), Failure> {
+    let document = RegionsDocument::new(client.regions(None).await?, &client.layouts().await?);
+    if out.is_json() {
+        return out.document(&document);
+    } else if document.regions.is_empty() {
+        return out.line("this cluster names no regions; see docs/regions.md");
+    }
+
+    let mut rows = vec![["REGION", "NODES", "AREAS"].map(str::to_owned).to_vec()];
+    for region in document.regions {
+        rows.push(vec![region.name, format!("{}/{}", region.responded, region.nodes), region.areas.join(", ")]);
+    }
+    out.table(&rows)?;
+    if document.links.is_empty() {
+        return Ok(());
+    }
+
+    let mut rows = vec![["FROM", "TO", "ROUND TRIP", "LAG", "LAST COMPARED"].map(str::to_owned).to_vec()];
+    for link in document.links {
+        let lag = match link.lag_s {
+            None => "unknown".to_owned(),
+            Some(lag_s) if lag_s < 10.0 => format!("{lag_s:.1} s"),
+            Some(lag_s) => span(lag_s as u64),
+        };
+        let round_trip = or_dash(link.round_trip_us.map(|us| format!("{} ms", us / 1_000)));
+        let compared = or_dash(link.compared_s.map(|age_s| format!("{} ago", span(age_s))));
+        rows.push(vec![link.from, link.to, round_trip, lag, compared]);
+    }
+    out.line("")?;
+    out.table(&rows)
+}
+
+async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -> Result<(), Failure> {
+    let request = RegionSync { id: getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?, from };
+    let (began, mut note_after) = (Instant::now(), NOTE_PERIOD);
+    loop {
+        let look = async || Ok((client.regions(Some(request.clone())).await?, client.layouts().await?));
+        let (mut views, layouts) = patiently(look).await?;
+        views.retain(|view| {
+            layouts.nodes.iter().any(|one| one.node == view.node && one.role.is_some() && !one.has_left)
+        });
+        if let Some(from) = request.from.as_ref().filter(|from| views.iter().all(|view| view.region != **from)) {
+            return Err(Failure::new(NOT_FOUND, format!("no node is in region `{from}`")));
+        }
+
+        let Some(awaited) = awaited(&views) else { return Ok(()) };
+        if within.is_some_and(|within| began.elapsed() >= within) {
+            return Err(Failure::new(INCOMPLETE, format!("not synced: still waiting for {awaited}")));
+        } else if began.elapsed() >= note_after {
+            note_after += NOTE_PERIOD;
+            note(format_args!("waiting for {awaited}"));
+        }
+        tokio::time::sleep(SYNC_POLL_EVERY).await;
+    }
+}
+
+fn awaited(views: &[RegionView]) -> Option<String> {
+    let Some(reports) = views.iter().map(|view| view.links.as_ref()).collect::<Option<Vec<_>>>() else {
+        let silent: Vec<_> = views.iter().filter(|view| view.links.is_none()).map(|view| view.name.as_str()).collect();
+        return Some(format!("a response of {}", silent.join(", ")));
+    };
+    if reports.is_empty() {
+        return Some("a layout".to_owned());
+    }
+    let count: u64 = reports.into_iter().flatten().map(|link| link.unsynced_count).sum();
+    (count > 0).then(|| plural(count, "anti-entropy exchange"))
+}
+
+/// Parses the name of a region or an area.
+pub(crate) fn name(text: &str) -> Result<String, &'static str> {
+    check_name(text).map(|()| text.to_owned()).map_err(|_| "must be 1 to 64 of a-z 0-9 _ -")
+}
+
+pub(super) fn regions_text(area: &Area) -> String {
+    area.regions.join(",") + if area.is_confined { " (confined)" } else { "" }
+}
+
+/// Formats a zone with its region, if it has one: `eu/rack-1`.
+pub(super) fn zone_text(region: &str, zone: &str) -> String {
+    if region.is_empty() { zone.to_owned() } else { format!("{region}/{zone}") }
+}
+
+const NAME_FIRST: &str = "`shoal region name NAME` names the region of the present nodes";
+/// Each check asks all nodes.
+const SYNC_POLL_EVERY: Duration = Duration::from_secs(1);
