@@ -42,8 +42,8 @@ class Cluster(Process):
 
     program = os.environ.get("SHOAL_PROGRAM", ROOT / "target/debug/shoal")
 
-    def __init__(self, place):
-        arguments = ["dev", "--json", "--auth", "on", "--restart-after", "never", "--port-base", str(free_ports(3))]
+    def __init__(self, place, *options):
+        arguments = ["dev", *options, "--json", "--auth", "on", "--restart-after", "never", "--port-base", str(free_ports(3))]
         super().__init__(place, self.program, *arguments, stdout=subprocess.PIPE, text=True)
         self.addresses = [node["address"] for node in json.loads(self.process.stdout.readline())["nodes"]]
 

@@ -45,10 +45,10 @@ class Files(unittest.TestCase):
         panels = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
         panels = [expr.replace("$job", "shoal").replace("$__rate_interval", "1m") for expr in panels]
         metrics = set(re.findall(r"shoal_\w+", " ".join(panels) + (PROMETHEUS / "alerts.yml").read_text()))
-        with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
+        with tempfile.TemporaryDirectory() as place, cluster.Cluster(place, "--regions", "eu,us", "--nodes", "3") as shoal:
             token = shoal.run("token", "create", "prometheus", "--grant", "read:*")
-            shoal.run("put", "app/users/ada", "1")
-            shoal.run("get", "app/users/ada")
+            shoal.run("put", "app/users/ada", "1", "--level", "each")
+            shoal.run("get", "app/users/ada", "--level", "each")
             with cluster.Prometheus(place, PROMETHEUS, shoal.addresses, token) as prometheus:
                 prometheus.until_all_are_read(len(shoal.addresses))
                 missing = [metric for metric in sorted(metrics) if not prometheus.query(metric)]
