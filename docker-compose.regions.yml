@@ -2,6 +2,7 @@
 #
 #   export COMPOSE_FILE=docker-compose.regions.yml COMPOSE_PROJECT_NAME=regions PATH="$PWD/deploy/compose:$PATH"
 #   docker compose up --detach --wait
+#   shoal keyspace create shop --conflict delete_wins --regions eu,us,ap
 #   shoal region status
 #   docker compose pause n3 n6 n9      the region ap fails; `unpause` brings it back
 #
@@ -24,8 +25,14 @@ x-environment: &environment
 services:
   secret:
     extends: { file: docker-compose.yml, service: secret }
+
+  # Runs the commands of deploy/compose/shoal.
   cli:
-    extends: { file: docker-compose.yml, service: cli }
+    <<: *node
+    environment: { SHOAL_ADVERTISE_CLIENT: "n1:7400,n2:7401,n3:7402" }
+    entrypoint: [sh, -c, "trap 'exit 0' TERM INT; sleep infinity & wait"]
+    healthcheck: { test: [CMD, shoal, healthcheck], start_period: 2m }
+    volumes: ["secret:/secret:ro"]
 
   n1:
     <<: *node

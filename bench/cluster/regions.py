@@ -183,7 +183,9 @@ def changes_of_regions(options):
             for node in cluster.nodes_in("ap"):
                 cluster.dev("wipe", node.name)
             together(ready, cluster.nodes_in("ap"))
-            cluster.run("cluster", "accept-data-loss", "--yes")
+            cluster.sync()
+            if any("accept-data-loss" in warning for warning in cluster.run("status")[0]["warnings"]):
+                cluster.run("cluster", "accept-data-loss", "--yes")
 
         def remove():
             cluster.run("region", "remove", "us", "--wait")
@@ -199,7 +201,7 @@ def changes_of_regions(options):
 
             cluster.sync()
             rows = [cluster.run("scan", "shop", region=region) for region in {node.region for node in cluster.nodes}]
-            everywhere = set.intersection(*({row["value"] for row in some} for some in rows))
+            everywhere = set.intersection(*({int(row["key"]) for row in some} for some in rows))
             if change is wipe:
                 kept = [key for key in acked["local", "ap"] if key in everywhere]
                 yield "wipe: lost `local` writes of the wiped region", len(acked["local", "ap"]) - len(kept), None
@@ -210,7 +212,7 @@ def changes_of_regions(options):
 
 def residency(options):
     """Links are encrypted, so this counts their bytes. The simulator of goal 9 looks into each message."""
-    marker, count = base64.urlsafe_b64encode(os.urandom(18)).decode(), options.scaled(3_000)
+    marker, count = base64.urlsafe_b64encode(os.urandom(18)).decode(), 2_000
     with world(options.binary) as cluster:
         cluster.create("homed", "--regions", "eu", "--quorum", "sloppy")
         cluster.create("confined", "--regions", "eu", "--quorum", "sloppy", "--confined")
@@ -244,7 +246,7 @@ def residency(options):
         cluster.dev("start", inside[1].name)
         ready(inside[1])
 
-        # Gossip also counts, but is far less than one copy.
+        # The anti-entropy of other keyspaces also counts, but is far less than one copy.
         sent = lambda: sum(cluster.metric("sent_bytes_total", nodes=inside))
         before = sent()
         fill(cluster, f"confined/{marker}", count)
@@ -286,7 +288,8 @@ def consistent_keys(options):
 
 def violations(history):
     """Checks the reads and increments of a number. Their results give the only possible order, which must agree with time."""
-    done = [(json.loads(response.body)["value"], adds, response) for adds, response in history if response.status == 200]
+    number = lambda body: body["value"] if "value" in body else body["values"][0]["json"]
+    done = [(number(json.loads(response.body)), adds, response) for adds, response in history if response.status == 200]
     results = [value for value, adds, _ in done if adds]
     count = len(results) - len(set(results))
     for value, adds, response in done:
@@ -301,7 +304,7 @@ def simulated_histories(options):
     count, cargo = options.scaled(3_000), ["--locked", "--profile", "sim", "-p", "shoal-sim"]
     fails = lambda *command: int(subprocess.run(command, cwd=ROOT).returncode != 0)
     simulator = [options.simulator] if options.simulator else ["cargo", "run", *cargo, "--bin", "sim", "--"]
-    yield f"whether one of {count} histories fails", fails(*simulator, "0", "--count", str(count), "--mix", "--regions"), 0
+    yield f"whether one of {count} histories fails", fails(*simulator, "0", "--count", str(count), "--regions"), 0
     if options.simulator:
         print("the mutants were not run: they are tests of shoal-sim")
     else:

@@ -425,6 +425,22 @@ test('a transfer shows its bytes and time left, and a stalled repair its cause a
   await pictures(page, 'overview-transfer');
 });
 
+test('regions are drawn with their round trips, and a silent one has an unknown lag', async (t) => {
+  const status = await call('/v1/status');
+  const regions = Object.entries({ ap: 0, eu: 3, us: 2 }).map(([name, responded]) => ({ name, nodes: 3, responded, areas: [] }));
+  const link = (from, to) => ({ from, to, round_trip_us: [from, to].includes('ap') ? null : 80_000, lag_s: from === 'ap' ? null : 0.1, compared_s: 240 });
+  const links = regions.flatMap((from) => regions.filter((to) => to !== from).map((to) => link(from.name, to.name)));
+  const responses = {
+    '/v1/status': () => ({ json: { ...status, members: status.members.map((member) => ({ ...member, region: 'eu' })) } }),
+    '/v1/regions': () => ({ json: { regions, links } }),
+  };
+  const page = await tab(t, '', { responses });
+  await page.locator('#regions svg', { hasText: '80 ms' }).waitFor();
+  assert.equal(await page.locator('#regions line.bad').count(), 2);
+  assert.match(await page.locator('#regions tr', { hasText: 'ap → eu' }).textContent(), /unknown/);
+  await pictures(page, 'overview-regions');
+});
+
 test('the page of tenants shows the use of the node, and how to set a storage quota', async (t) => {
   const page = await tab(t, 'tenants');
   await page.locator('#tenants tr', { hasText: /\(operator\).*B\/s/ }).waitFor();

@@ -115,7 +115,7 @@ pub(crate) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
 }
 
 /// Returns the most replicas of a key, in all regions together.
-fn replicas_max(info: &KeyspaceInfo) -> usize {
+pub(crate) fn replicas_max(info: &KeyspaceInfo) -> usize {
     let class = info.spec.class;
     usize::from(class.n) * info.area.as_ref().filter(|_| !class.is_spread).map_or(1, |area| area.regions.len())
 }

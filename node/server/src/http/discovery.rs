@@ -33,6 +33,8 @@ pub(super) struct DiscoveryDocument {
 #[derive(Serialize)]
 struct DiscoveredNode {
     name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    region: String,
     alive: bool,
     webtransport: Vec<String>,
     websocket: Vec<String>,
@@ -56,6 +58,7 @@ impl DiscoveryDocument {
             };
             DiscoveredNode {
                 name: member.endpoint.name.clone(),
+                region: member.endpoint.region.clone(),
                 alive: is_own || member.is_reachable(),
                 webtransport: urls(direct, "https", WEBTRANSPORT_PATH),
                 websocket: urls(&addresses, if request.is_https { "wss" } else { "ws" }, WEBSOCKET_PATH),

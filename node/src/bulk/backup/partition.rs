@@ -22,6 +22,7 @@ use super::repository::in_thread;
 use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
 use crate::bulk::import::may_pass;
 use crate::bulk::whole_scan::{WholeScan, is_saved, name_of};
+use crate::cluster::locate::replicas_max;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::note;
 
@@ -185,11 +186,13 @@ impl PartitionBackup<'_, '_> {
         let is_awaited = |node| {
             self.shared.absences.borrow_mut().entry(node).or_insert_with_key(begin_waiting).elapsed() < RESTART_WITHIN
         };
+        let info = self.shared.keyspace.info();
+        let listed_count = if info.spec.level.is_local() { info.spec.class.n.into() } else { replicas_max(info) };
         loop {
             let present = self.reader.position().await?;
             // If all replicas respond, the partition has moved away from a missing node, which will not return.
             let replicas_count = present.missing_in(&BackupPosition::default()).len();
-            let has_all = replicas_count >= usize::from(self.shared.keyspace.info().spec.class.n);
+            let has_all = replicas_count >= listed_count;
             if has_all || !followed.missing_in(&present).into_iter().any(is_awaited) {
                 return Ok(present);
             }
