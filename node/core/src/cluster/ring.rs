@@ -108,13 +108,6 @@ impl Ring {
         &self.layout
     }
 
-    /// Returns the quorum numbers of the first replica set.
-    // TODO(gmove): delete this once all callers use `ReplicaSet::numbers`.
-    #[must_use]
-    pub fn numbers(&self, class: ReplicationClass) -> Numbers {
-        self.own_set(Partition { class, index: 0 }, "").numbers
-    }
-
     /// Returns the preference lists of all partitions of a replication class. Replication classes that differ only in
     /// quorums share them. A replication class with more than `REPLICAS_MAX` replicas, which no keyspace can have, gets
     /// that many.

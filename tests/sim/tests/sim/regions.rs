@@ -1,10 +1,9 @@
 //! Clusters in several regions: a script for each rule. The random histories are in `histories`.
 
 mod levels;
+mod moves;
 mod promises;
 mod repair;
-
-mod moves;
 
 use shoal_storage::rules::Rule;
 

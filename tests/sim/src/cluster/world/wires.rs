@@ -158,10 +158,7 @@ impl World {
             PeerRequest::Node(NodeRequest::CompareMetadata { .. } | NodeRequest::JoinMetadata { .. }) => {
                 Some(Talk::Metadata)
             }
-            PeerRequest::Replica(
-                ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }
-                | ReplicaRequest::Relay { cause: ApplyCause::Handoff, .. },
-            ) => Some(Talk::Handoff),
+            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }) => Some(Talk::Handoff),
             _ if is_repair(&call.request) => Some(Talk::Repair),
             _ => None,
         };
