@@ -254,7 +254,7 @@ fn read_version(reader: &mut Reader<'_>) -> Result<Version, Malformed> {
 }
 
 /// Version of this format.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// Bit 7 of a claim's state: a description follows.
 const DESCRIBED: u8 = 0x80;
 /// Smallest claim: id, state, and a version with an incarnation of one byte.

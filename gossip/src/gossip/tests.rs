@@ -249,7 +249,7 @@ fn without_lifeguard_the_health_score_stays_zero() {
 fn malformed_messages_are_counted_and_change_nothing() {
     let mut list = single();
     handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));
-    for bytes in [&[][..], &[1], &[1, 99, 0], &[2, 1, 0], &[0xff; 2000]] {
+    for bytes in [&[][..], &[2], &[2, 99, 0], &[1, 1, 0], &[0xff; 2000]] {
         let out =
             handle(&mut list, Instant(0), Input::Packet { from: NodeId(1), bytes: Bytes::copy_from_slice(bytes) });
         assert_eq!(out, []);

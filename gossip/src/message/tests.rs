@@ -178,7 +178,7 @@ fn a_ping_has_the_bytes_that_are_documented() {
     let mut draft = Draft::new(&own, &Body::Ping { sequence: 7 }, BYTES_MAX);
     draft.put(&suspect, None);
     let hex: String = draft.finish().iter().map(|byte| format!("{byte:02x}")).collect();
-    let documented = "010100 01 0000000000000002 0000000000000003 00000007 \
+    let documented = "020100 01 0000000000000002 0000000000000003 00000007 \
                       0000000000000005 01 ac02 0000000000000008 0000000000000009 0000000000000006";
     assert_eq!(hex, documented.replace(' ', ""));
 }
@@ -187,8 +187,8 @@ fn a_ping_has_the_bytes_that_are_documented() {
 fn other_versions_and_too_large_messages_have_errors_of_their_own() {
     let own = Claim::new(NodeId(3), Liveness::Alive, Version { incarnation: 1, boot_nonce: 2, digest: 3 });
     let mut bytes = Draft::new(&own, &Body::News, BYTES_MAX).finish().to_vec();
-    bytes[0] = 2;
-    assert_eq!(Message::decode(NodeId(3), &bytes.into()), Err(Malformed::ForeignVersion { version: 2 }));
+    bytes[0] = 1;
+    assert_eq!(Message::decode(NodeId(3), &bytes.into()), Err(Malformed::ForeignVersion { version: 1 }));
     let large = Bytes::from(vec![VERSION; BYTES_MAX + 1]);
     assert_eq!(Message::decode(NodeId(3), &large), Err(Malformed::TooLarge { bytes: BYTES_MAX + 1 }));
 }
