@@ -304,23 +304,6 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Returns when `tick` must be called next.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        let timer = self.timers.first().map(|(at, _)| *at);
-        let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
-        queues
-            .into_iter()
-            .chain([
-                timer,
-                self.shared_polls.next_deadline(),
-                self.abandoned.next_deadline(),
-                self.gate.next_deadline(),
-            ])
-            .flatten()
-            .min()
-    }
-
     /// Starts scans that have waited for memory, wakes operations, and ends those that are at their
     /// deadline.
     pub fn tick(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {

@@ -9,6 +9,23 @@ use crate::admission::QUANTUM_BYTES;
 use crate::quorum::op::Op;
 
 impl<T: Copy> Coordinator<T> {
+    /// Returns when `tick` must be called next.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
+        queues
+            .into_iter()
+            .chain([
+                timer,
+                self.shared_polls.next_deadline(),
+                self.abandoned.next_deadline(),
+                self.gate.next_deadline(),
+            ])
+            .flatten()
+            .min()
+    }
+
     /// Handles the timers that are due, the earliest first.
     pub(super) fn fire_timers(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         // A read that has merged large objects takes milliseconds to end. Further timers then wait for the next loop

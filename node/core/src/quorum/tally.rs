@@ -51,7 +51,8 @@ impl Choice {
 }
 
 /// Returns how many more replicas satisfy `is_one` than the quorum needs.
-fn surplus((members, needed): &Quorum, is_one: &impl Fn(&NodeId) -> bool) -> i16 {
+fn surplus(quorum: &Quorum, is_one: &impl Fn(&NodeId) -> bool) -> i16 {
+    let (members, needed) = quorum;
     i16::from(saturating_u8(members.iter().filter(|node| is_one(node)).count())) - i16::from(*needed)
 }
 
