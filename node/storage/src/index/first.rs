@@ -51,6 +51,11 @@ impl FirstEntries {
         range.from < range.to && !start.get(range.shared_bytes..).is_some_and(|order| self.is_beyond(order))
     }
 
+    /// Returns whether the page takes neither this entry of a range, nor any greater one.
+    pub(crate) fn ends_below(&self, range: &EntryRange, entry: &[u8]) -> bool {
+        !self.reverse && entry.get(range.shared_bytes..).is_some_and(|order| self.is_beyond(order))
+    }
+
     /// Returns whether no entry was dropped.
     pub(crate) const fn has_all(&self) -> bool {
         self.end.is_none()

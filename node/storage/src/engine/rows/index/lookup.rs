@@ -1,9 +1,11 @@
 //! Reading the table `indexes`: pages for lookups, and the scrub's search for lost entries.
 //!
+//! Shape: a search ends at the entry after those that it wants. Ranges in the *gap* before that entry need no search.
 //! Invariant: a page is returned only from a built section, without a stray in or beside its range.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Range;
 
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::Object;
@@ -22,11 +24,15 @@ use crate::rules::Rule;
 
 use super::{SectionHeader, Sections, may_have_rows};
 
+/// Keys that the table lacks, because they lie between two intact neighbors. It is empty, or ends at the second one.
+type EntryGap = Range<Vec<u8>>;
+
 impl Snapshot {
     /// Searches the present section of a request.
     pub(crate) fn look_up(&self, request: &mut LookupRequest) -> Result<Result<(), LookupError>, StoreFailure> {
         let extent = request.section.extent();
-        let is_built = match SectionHeader::read(&self.indexes, request.section)? {
+        let (header, mut gap) = self.search_header(request.section)?;
+        let is_built = match header {
             Some(header) => header.next.is_none(),
             None => !may_have_rows(&self.rows, extent)?,
         };
@@ -35,15 +41,21 @@ impl Snapshot {
             let stray = Sections::read(&self.indexes, &request.section.prefix())?.stray;
             return Ok(Err(stray.map_or(LookupError::Unbuilt, LookupError::Stray)));
         }
-        let end = successor(extent.prefix());
-        if self.quarantine_between(Included(&extent.prefix()), end.as_deref().map_or(Unbounded, Excluded)).is_some() {
-            return Ok(Err(LookupError::Quarantined));
+        if self.quarantines.contains_key(&extent.partition) {
+            let (start, end) = (extent.prefix(), successor(extent.prefix()));
+            if self.quarantine_between(Included(&start[..]), end.as_deref().map_or(Unbounded, Excluded)).is_some() {
+                return Ok(Err(LookupError::Quarantined));
+            }
         }
 
-        for (ranges, page) in &mut request.searches {
+        // The wild rows come first, because their entries would follow the header.
+        for (ranges, page) in request.searches.iter_mut().rev() {
             for range in ranges.iter() {
-                if page.needs(range)
-                    && let Some(stray) = self.search_entries(range, page)?
+                let is_needless =
+                    gap.contains(&range.from) && (range.to <= gap.end || page.ends_below(range, &gap.end));
+                if !is_needless
+                    && page.needs(range)
+                    && let Some(stray) = self.search_entries(range, page, &mut gap)?
                 {
                     return Ok(Err(LookupError::Stray(stray)));
                 }
@@ -52,12 +64,37 @@ impl Snapshot {
         Ok(Ok(()))
     }
 
-    /// Offers the entries of a range to a page. Returns a key beside a stray.
-    fn search_entries(&self, range: &EntryRange, page: &mut FirstEntries) -> Result<Option<Vec<u8>>, StoreFailure> {
+    /// Returns the header of a section, and the gap behind it.
+    fn search_header(&self, section: Section) -> Result<(Option<SectionHeader>, EntryGap), StoreFailure> {
+        let (prefix, mut header, mut gap) = (section.prefix(), None, EntryGap::default());
+        let stray = Search::ascending(SealedKind::Index, &prefix).run(&self.indexes, |key, sealed| {
+            let is_header = key == prefix.as_slice();
+            if is_header {
+                header = SectionHeader::decode(key, sealed);
+            } else {
+                gap = [prefix.as_slice(), &[0]].concat()..key.to_vec();
+            }
+            Ok(is_header)
+        })?;
+        Ok((header, if stray.is_none() { gap } else { EntryGap::default() }))
+    }
+
+    /// Offers the entries of a range to a page, and notes the gap behind it. Returns a key beside a stray, which voids that gap.
+    fn search_entries(
+        &self,
+        range: &EntryRange,
+        page: &mut FirstEntries,
+        gap: &mut EntryGap,
+    ) -> Result<Option<Vec<u8>>, StoreFailure> {
         let (from, to, reverse) = (&range.from[..], &range.to[..], page.reverse);
         let start = if reverse { Excluded(to) } else { Included(from) };
-        Search { kind: SealedKind::Index, start, reverse }
-            .run(&self.indexes, |entry, _| Ok((from..to).contains(&entry) && page.offer(range, entry)))
+        Search { kind: SealedKind::Index, start, reverse }.run(&self.indexes, |entry, _| {
+            if entry >= to {
+                to.clone_into(&mut gap.start);
+                entry.clone_into(&mut gap.end);
+            }
+            Ok((from..to).contains(&entry) && page.offer(range, entry))
+        })
     }
 }
 

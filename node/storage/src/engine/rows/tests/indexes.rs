@@ -222,6 +222,21 @@ fn ranges_are_merged_without_their_prefixes() {
 }
 
 #[test]
+fn a_gap_between_entries_hides_no_range_before_or_behind_it() {
+    let mut rig = IndexedStore::new(3);
+    for number in 1..6 {
+        rig.put(&format!("c/{number}"), 3 * number);
+    }
+    rig.flush();
+    let ranges = [1, 3, 10, 11, 12, 6, 20]
+        .map(|term: i32| LookupRange { prefix: Term::from(term).key().0, ..LookupRange::default() });
+    for (across, reverse, expected) in [(false, false, "124"), (true, false, "124"), (true, true, "421")] {
+        let page = rig.page(&PeerLookup { ranges: ranges.to_vec(), reverse, ..lookup(across) }).unwrap();
+        assert_eq!(page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(), expected);
+    }
+}
+
+#[test]
 fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_directions() {
     let (mut rig, mut all) = (IndexedStore::new(3), BTreeSet::new());
     for (number, collection) in (0..24).zip(["b", "c", "c:\0", "cc"].into_iter().cycle()) {
