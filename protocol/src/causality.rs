@@ -13,6 +13,6 @@ mod encoded;
 pub(crate) use actors::ActorTable;
 pub use context::Context;
 pub use dot::Dot;
-pub use encoded::{ContextError, ContextKey, ContextKeys, EncodedContext};
+pub use encoded::{ContextError, ContextKey, ContextKeys, ContextSealer, EncodedContext};
 
 pub use crate::msgpack::DecodeError;

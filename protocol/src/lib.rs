@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod address;
+pub mod arena;
 pub mod backup;
 pub mod causality;
 pub mod client;

@@ -72,7 +72,8 @@ impl RowKey {
     }
 
     /// Returns collection and key.
-    pub(crate) fn names(&self) -> (Cow<'_, [u8]>, &[u8]) {
+    #[must_use]
+    pub fn names(&self) -> (Cow<'_, [u8]>, &[u8]) {
         split(&self.0).expect("both constructors make only well-formed keys")
     }
 

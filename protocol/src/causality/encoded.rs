@@ -5,6 +5,7 @@
 //! actor.
 //! Invariant: `open` returns only contexts that were sealed with the cluster's key for this place.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
@@ -15,6 +16,7 @@ use constant_time_eq::constant_time_eq_16;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
+use crate::arena::Arena;
 use crate::causality::Context;
 use crate::msgpack::{DecodeError, write_array};
 use crate::object::Object;
@@ -64,10 +66,7 @@ impl EncodedContext {
     /// Panics if `keys` is empty.
     pub fn seal_of(keys: &ContextKeys, place: &Place, object: &[u8]) -> Result<Self, DecodeError> {
         Ok(match Object::context_bytes_in(object)? {
-            Some(parts) => Self::seal_with(keys, place, |out| {
-                write_array(out, 2 + usize::from(Object::has_floor_in(object)));
-                out.extend_from_slice(parts);
-            }),
+            Some(parts) => Self::seal_with(keys, place, |out| write_parts(out, object, parts)),
             None => Self::seal(keys, place, &Object::context_in(object)?),
         })
     }
@@ -86,18 +85,24 @@ impl EncodedContext {
     }
 
     fn seal_with(keys: &ContextKeys, place: &Place, write_context: impl FnOnce(&mut Vec<u8>)) -> Self {
-        let key = keys.0.first().expect("a node that serves clients has a context key");
         let mut out = Vec::with_capacity(BUFFER_BYTES);
-        let place_hash = key.place_hash(place, &mut out);
+        Self::write_sealed(keys, place, &mut out, write_context);
+        Self(Bytes::from(out).split_off(MAC_LABEL.len()))
+    }
+
+    /// Replaces the content of `out` by `MAC_LABEL` and a sealed context.
+    fn write_sealed(keys: &ContextKeys, place: &Place, out: &mut Vec<u8>, write_context: impl FnOnce(&mut Vec<u8>)) {
+        let key = keys.0.first().expect("a node that serves clients has a context key");
+        out.clear();
+        let place_hash = key.place_hash(place, out);
 
         out.extend(MAC_LABEL);
         out.push(VERSION);
         out.extend(place_hash);
-        write_context(&mut out);
+        write_context(out);
         out.push(key.id);
-        let mac: [u8; MAC_BYTES] = key.hash(&out);
+        let mac: [u8; MAC_BYTES] = key.hash(out.as_slice());
         out.extend(mac);
-        Self(Bytes::from(out).split_off(MAC_LABEL.len()))
     }
 
     /// Returns whether the context names the key with which `seal` seals.
@@ -160,6 +165,36 @@ impl FromStr for EncodedContext {
     fn from_str(text: &str) -> Result<Self, ContextError> {
         URL_SAFE_NO_PAD.decode(text).map(|bytes| Self(bytes.into())).map_err(|_| ContextError::Malformed)
     }
+}
+
+/// Seals the contexts of a page, without an allocation for each.
+#[derive(Debug, Default)]
+pub struct ContextSealer {
+    buffer: Vec<u8>,
+    arena: Arena,
+}
+
+impl ContextSealer {
+    /// Returns the same as `EncodedContext::seal_of`.
+    ///
+    /// # Errors
+    /// The bytes do not begin like an object.
+    ///
+    /// # Panics
+    /// Panics if `keys` is empty.
+    pub fn seal_of(&mut self, keys: &ContextKeys, place: &Place, object: &[u8]) -> Result<EncodedContext, DecodeError> {
+        let Some(parts) = Object::context_bytes_in(object)? else {
+            return Ok(EncodedContext::seal(keys, place, &Object::context_in(object)?));
+        };
+        EncodedContext::write_sealed(keys, place, &mut self.buffer, |out| write_parts(out, object, parts));
+        Ok(EncodedContext(self.arena.alloc(Cow::Borrowed(&self.buffer[MAC_LABEL.len()..]))))
+    }
+}
+
+/// Writes the context of `object` from its `Object::context_bytes_in`.
+fn write_parts(out: &mut Vec<u8>, object: &[u8], parts: &[u8]) {
+    write_array(out, 2 + usize::from(Object::has_floor_in(object)));
+    out.extend_from_slice(parts);
 }
 
 /// A key that seals and opens contexts.

@@ -2,7 +2,11 @@
 //!
 //! Invariant: a page with damaged rows is refused, because without these rows it would look complete.
 
+use std::borrow::Cow;
+
+use bytes::Bytes;
 use shoal_protocol::address::Place;
+use shoal_protocol::arena::Arena;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::Tenant;
 use shoal_protocol::object::DigestKey;
@@ -53,9 +57,14 @@ pub(super) fn rows(mut page: ScanPage) -> PeerResponse {
         None => {}
     }
 
+    let (mut arena, mut shared) = (Arena::default(), Bytes::new());
     let row = |row: ScanRow| {
-        let Place { collection, key, .. } = row.key.place();
-        (collection, key, row.object)
+        let (collection, key) = row.key.names();
+        // Comparing empty slices is slow.
+        if collection.is_empty() || shared[..] != collection[..] {
+            shared = arena.alloc(collection);
+        }
+        (shared.clone(), arena.alloc(Cow::Borrowed(key)), row.object)
     };
     PeerResponse::Rows { rows: page.rows.into_iter().map(row).collect(), finished: page.finished }
 }

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shoal_protocol::arena::Arena;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 
@@ -133,7 +134,7 @@ pub(crate) fn join_page(
 ) -> ScanPage {
     let (found, mut finished) = gather(request, read, tables);
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
-    let (mut bytes, mut joined_bytes) = (0, 0);
+    let (mut bytes, mut joined_bytes, mut arena) = (0, 0, Arena::default());
 
     page.rows.reserve(found.len().min(request.rows_max));
     for (key, found) in found {
@@ -141,7 +142,7 @@ pub(crate) fn join_page(
             finished = false;
             break;
         }
-        match at_hand(key, &found, cache).or_else(|| visible(&found, tables.lww, cache)) {
+        match at_hand(key, &found, cache).or_else(|| visible(&found, tables.lww, cache, &mut arena)) {
             Some((object, lsn)) => {
                 bytes += object.len();
                 page.rows.push(ScanRow { key: key.clone(), object, lsn });
@@ -219,7 +220,7 @@ fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Byt
 
 /// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged and no
 /// entry repairs it.
-fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
+fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache, arena: &mut Arena) -> Option<(Bytes, Lsn)> {
     let entries = found.entries.iter().flatten();
     if found.row.is_some_and(|row| row.damaged) && !entries.clone().any(|entry| entry.heals) {
         return None;
@@ -231,7 +232,7 @@ fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache) -> Option<(Bytes,
             cache.note_used(entry.bytes());
             let bytes = entry.encoded();
             if !lww || Object::has_siblings_in(&bytes) == Ok(false) {
-                return Some((Bytes::from(bytes.into_owned()), entry.lsn));
+                return Some((arena.alloc(bytes), entry.lsn));
             }
         }
         (Some(_) | None, Some(_) | None, _) => {}
@@ -288,7 +289,10 @@ mod tests {
 
             let mut parts = KeyParts::default();
             parts.entries[0] = memtable.get(&row_key("a"));
-            assert_eq!(visible(&parts, true, &mut Cache::default()), Some((expected.encode(), Lsn(n))));
+            assert_eq!(
+                visible(&parts, true, &mut Cache::default(), &mut Arena::default()),
+                Some((expected.encode(), Lsn(n)))
+            );
         }
     }
 

@@ -163,6 +163,10 @@ mod tests {
 
             let sealed = EncodedContext::seal(&keys, &place, object.context());
             assert_eq!(EncodedContext::seal_of(&keys, &place, &bytes), Ok(sealed.clone()));
+            let mut sealer = crate::causality::ContextSealer::default();
+            for _ in 0..2 {
+                assert_eq!(sealer.seal_of(&keys, &place, &bytes), Ok(sealed.clone()));
+            }
             assert_eq!(sealed.is_of(&bytes), Object::context_bytes_in(&bytes).unwrap().is_some());
             assert!(!sealed.is_of(&stored) || before == *object.context());
         }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::causality::ContextSealer;
 use shoal_protocol::client::{Page, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::peer::RowMatch;
@@ -84,6 +84,8 @@ impl Results {
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
         let (query, mut rows, mut count, mut totals) = (&selection.query, Vec::new(), 0, Subtotals::default());
+        let mut sealer = ContextSealer::default();
+        rows.reserve(if selection.is_count { 0 } else { self.objects.len() });
         for (position, found) in self.objects.into_iter().take_while(|(position, _)| is_within(position)) {
             count += 1;
             if selection.is_count {
@@ -91,7 +93,7 @@ impl Results {
                 continue;
             }
             let object = found.object;
-            let seal = || EncodedContext::seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
+            let seal = || sealer.seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
             let context = (selection.scan.values && query.select.is_empty()).then(seal).flatten();
             rows.push(Row { collection: position.entry.collection, key: position.entry.key, object, context });
         }

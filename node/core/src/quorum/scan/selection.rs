@@ -259,7 +259,7 @@ fn predecessor(key: &[u8]) -> Bytes {
 
 /// Compares bytes that are often empty. On some processors, `memcmp` is very slow at their dangling pointers.
 fn compare(a: &[u8], b: &[u8]) -> Ordering {
-    if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) }
+    if a.is_empty() || b.is_empty() || std::ptr::eq(a, b) { a.len().cmp(&b.len()) } else { a.cmp(b) }
 }
 
 fn bad(reason: &str) -> RequestError {

@@ -121,6 +121,16 @@ impl ListWalk {
         if self.lists.is_empty() {
             self.begin(cx.cluster, selection);
         }
+        // The decided rows of a single list need no merge. `take` marks the list as changed again.
+        if let [list] = self.lists.as_slice()
+            && let Some((head, _)) = list.comparison.decided.front()
+            && self.agenda.blocked.is_empty()
+            && !self.is_too_long(cx.response_bytes_max)
+        {
+            let head = head.clone();
+            self.agenda.changed.clear();
+            return self.take(head, 0);
+        }
         if let Some(failure) = self.find_heads(cx.cluster, selection) {
             return failure;
         }
@@ -134,10 +144,7 @@ impl ListWalk {
             if self.lists[at].head() != Some(&head) {
                 continue;
             }
-            if self.progress.taken_count
-                >= self.progress.exempt_count + self.plan.probe_max.unwrap_or(EXAMINED_ROWS_MAX)
-                || self.progress.taken_bytes >= self.progress.exempt_bytes + EXAMINED_PAGES_MAX * cx.response_bytes_max
-            {
+            if self.is_too_long(cx.response_bytes_max) {
                 self.agenda.heads.insert((head, at));
                 return Next::TooLong;
             }
@@ -145,6 +152,11 @@ impl ListWalk {
         }
         self.progress.has_ended = true;
         Next::End
+    }
+
+    fn is_too_long(&self, page_bytes_max: usize) -> bool {
+        self.progress.taken_count >= self.progress.exempt_count + self.plan.probe_max.unwrap_or(EXAMINED_ROWS_MAX)
+            || self.progress.taken_bytes >= self.progress.exempt_bytes + EXAMINED_PAGES_MAX * page_bytes_max
     }
 
     /// Makes the lists, which are read from the last position on. Responses for earlier ones are ignored.

@@ -6,6 +6,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
+use shoal_protocol::arena::Arena;
 use shoal_protocol::object::Object;
 
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
@@ -64,6 +65,7 @@ impl Snapshot {
             (request.range.from.as_ref().map(|b| &b[..]), request.range.to.as_ref().map(|b| &b[..]));
         let (start, mut bytes) = (if request.reverse { bounds.1 } else { bounds.0 }, 0);
         let (end, mut ahead) = (if request.reverse { bounds.0 } else { bounds.1 }, self.read_ahead());
+        let mut arena = Arena::default();
         let stray =
             Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(&self.rows, |key, value| {
                 if !RangeBounds::<[u8]>::contains(&bounds, key) {
@@ -78,7 +80,7 @@ impl Snapshot {
                         end,
                         RowsLeft { count, reverse, ..RowsLeft::of_bytes(request.bytes_max - bytes) },
                     );
-                    let row = self.scan_row(key, value)?;
+                    let row = self.scan_row(key, value, &mut arena)?;
                     bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
                     page.rows.push(row);
                 }
@@ -126,10 +128,10 @@ impl Snapshot {
         })
     }
 
-    fn scan_row(&self, key: RowKey, value: &[u8]) -> Result<ScannedRow, StoreFailure> {
+    fn scan_row(&self, key: RowKey, value: &[u8], arena: &mut Arena) -> Result<ScannedRow, StoreFailure> {
         let read = self.objects.read(&key, value)?;
         let damaged = read.as_ref().is_none_or(|(row, _)| row.partial);
-        Ok(ScannedRow { key, object: read.map(|(row, object)| (object.into_owned().into(), row.lsn)), damaged })
+        Ok(ScannedRow { key, object: read.map(|(row, object)| (arena.alloc(object), row.lsn)), damaged })
     }
 }
 
