@@ -60,11 +60,19 @@ pub(crate) struct IndexArgs {
 /// The paths in one argument. Clap would take a plain `Vec` for several arguments.
 pub(super) type PathList = Vec<FieldPath>;
 
+/// Warns of a list such as `a, b`. Names are literal, so its second field is not `b`.
+pub(super) fn note_spaces(paths: &[FieldPath]) {
+    for path in paths.iter().filter(|path| path.to_string().starts_with(' ')) {
+        note(format_args!("note: the field `{path}` begins with a space; separate fields by commas alone"));
+    }
+}
+
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     match command {
         Command::Create(IndexArgs { scope, paths, name, across, wait }) => {
             let keyspace = client.keyspace(&scope.keyspace).await?;
+            note_spaces(&paths);
             let spec = IndexSpec { collection: scope.collection.unwrap_or_default().into(), paths, across };
             if spec.collection.contains(&b'*') {
                 note("note: `*` is not a wildcard here; an index of `app/user` also covers `app/user:ada`");

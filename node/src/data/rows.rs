@@ -13,7 +13,7 @@ use shoal_server::json::record;
 use shoal_server::json::reports::{Versioning, is_weak};
 
 use super::filter::FilterArgs;
-use super::index::PathList;
+use super::index::{PathList, note_spaces};
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural};
@@ -46,9 +46,9 @@ pub(crate) struct FindArgs {
     /// Order by this field, and leave out rows without it [default: the only field with a range condition, or the key].
     #[arg(long, value_name = "PATH")]
     order: Option<String>,
-    /// Print only these fields, as in title,customer.city.
+    /// Print only these fields, as in title,customer.city. Can be repeated.
     #[arg(long, value_name = "PATH[,PATH...]", value_parser = FieldPath::parse_list, conflicts_with = "keys")]
-    select: Option<PathList>,
+    select: Vec<PathList>,
     #[command(flatten)]
     scan: ScanArgs,
 }
@@ -112,7 +112,9 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
     let filter = args.filter.read()?;
     let (scan, is_weak) = args.scan.rows.scan(&connect.open().await?).await?;
     let scan = args.order.iter().fold(scan.filter(filter), Scan::order);
-    if let Some(paths) = &args.select {
+    let paths: PathList = args.select.concat();
+    note_spaces(&paths);
+    if !paths.is_empty() {
         let print = |row: &SelectedRow, out: &mut Output| -> Result<(), Failure> {
             if out.is_json() {
                 return out.document(&FieldsRow::new(&row.collection, &row.key, &row.json).map_err(io::Error::from)?);
@@ -120,7 +122,7 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
             let name = args.scan.name(&row.collection, &row.key);
             out.line(format_args!("{name}\t{}", String::from_utf8_lossy(&row.json)))
         };
-        let mut rows = args.scan.apply(scan).select(paths.clone()).rows();
+        let mut rows = args.scan.apply(scan).select(paths).rows();
         let is_empty = print_all(&mut rows, print, out).await?;
         args.note_cost(&rows, is_empty);
         return complete(rows.is_complete(), is_weak, out);

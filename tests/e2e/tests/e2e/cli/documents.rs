@@ -43,6 +43,9 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
 
     let either = "docs/todos --where done=false --any due=10 --any tags=a";
     assert_eq!(ok(&format!("find {either} --select price,id")), "2\t{\"id\":2}\n4\t{\"price\":1.50}\n");
+    let spaced = dev.run(&["find", "docs/todos", "--to", "2", "--select", "id, done", "--select", "due"]);
+    assert_eq!(spaced.out, "1\t{\"due\":30,\"id\":1}\n");
+    assert!(spaced.err.contains("` done` begins with a space"), "{spaced:?}");
     assert_eq!(ok(&format!("count {either} --sum due --max price")), "count\t2\nsum(due)\t25\nmax(price)\t1.5\n");
     let totals: Value = serde_json::from_str(&ok("count docs --min due --json")).unwrap();
     assert_eq!(totals, json!({ "rows": 4, "min": { "due": 10 }, "complete": true }));
