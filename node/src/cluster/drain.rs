@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use shoal_client::Client;
-use shoal_protocol::client::Status;
+use shoal_protocol::client::{MemberStatus, MemberView, Status};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Presence;
 
@@ -47,7 +47,11 @@ async fn check_may_stop(client: &Client, node: NodeId, name: &str) -> Result<(),
     let began = Instant::now();
     loop {
         let is_rebalancing = client.layouts().await?.active.len() > 1;
-        let Some(reason) = objection(&client.status().await?, node, is_rebalancing) else { return Ok(()) };
+        let mut reason = objection(&client.status().await?, node, is_rebalancing);
+        if reason.is_none() {
+            reason = client.member_views().await?.iter().find_map(|view| missing_link(view, node));
+        }
+        let Some(reason) = reason else { return Ok(()) };
         if began.elapsed() >= PATIENCE {
             return Err(Failure::new(NOT_SERVING, format!("{name} was not drained: {reason}"))
                 .hint("bring the other nodes back first; with --force, requests can fail while this one is stopped"));
@@ -66,6 +70,16 @@ fn objection(status: &Status, node: NodeId, is_rebalancing: bool) -> Option<Stri
     }
     let drained = others().find(|member| member.presence != Presence::Stays)?;
     Some(format!("{} is drained, and has not restarted yet", drained.endpoint.name))
+}
+
+/// Names two holders other than `node` that have no link. The status of a node that reaches both does not show that.
+fn missing_link(view: &MemberView, node: NodeId) -> Option<String> {
+    let remains = |member: &&MemberStatus| member.in_layout && member.endpoint.node != node;
+    let members = view.members.as_ref()?;
+    let viewer = members.iter().filter(remains).find(|member| member.endpoint.node == view.node)?;
+    let missed =
+        members.iter().filter(remains).find(|member| member.endpoint.node != view.node && !member.is_reachable())?;
+    Some(format!("{} does not reach {}", viewer.endpoint.name, missed.endpoint.name))
 }
 
 /// Time for which a refusal is put off. Guess: enough for a node that has just restarted to be confirmed.

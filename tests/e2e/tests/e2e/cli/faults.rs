@@ -46,6 +46,18 @@ fn cuts_and_delays_hold_until_they_are_healed_also_if_nodes_restart_or_dial_from
 }
 
 #[test]
+fn the_only_node_that_reaches_both_others_is_not_drained() {
+    let dev = Dev::start();
+    for node in 0..3 {
+        until_written(&dev, node, "3");
+    }
+    dev.run(&["dev", "isolate", "n1", "--from", "n2"]).ok();
+    let via = dev.address(2);
+    while !dev.run_until_connected(&["--via", via, "members", "--all"]).ok().contains("no link") {}
+    dev.run_until_connected(&["--via", via, "drain", "n3"]).fails("not_serving", 4);
+}
+
+#[test]
 fn heal_brings_back_killed_and_paused_nodes_but_not_stopped_ones() {
     let dev = Dev::start();
     dev.run(&["dev", "isolate", "n1,n9"]).fails("not_found", 3);
