@@ -31,7 +31,7 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: { severity: page }
-            exp_annotations: { summary: "192 partitions lack a complete and working replica; stop no other node", runbook: docs/runbooks/lost-node.md }
+            exp_annotations: { summary: "192 partitions have fewer complete and working replicas than configured; stop no other node", runbook: docs/runbooks/lost-node.md }
 
   - name: running nodes that do not reach each other are reported as a split network
     interval: 1m

@@ -25,7 +25,7 @@ groups:
         for: 15m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} partitions lack a complete and working replica; stop no other node"
+          summary: "{{ $value }} partitions have fewer complete and working replicas than configured; stop no other node"
           runbook: docs/runbooks/lost-node.md
 
       - alert: ShoalVotesLost

@@ -65,13 +65,13 @@ function ofAbsence({ nodes }) {
   const title = isDown ? `${subject(absent, 'is', 'are')} down.` : `${subject(absent, 'does', 'do')} not respond.`;
   const advice =
     absent.length === 1 && nodes.length >= 3
-      ? 'Keys with three replicas can still be read and written. Start the node again, and it gets what it missed.'
+      ? 'Keys with three replicas can still be read and written. Start the node again, or check its network. It then gets what it missed.'
       : 'Requests fail for keys that have too few replicas on the other nodes. Start each absent node again, or check the network.';
   return [{ level: isDown ? 'bad' : 'warn', title, advice, runbook: 'lost-node' }];
 }
 
 function ofRedundancy({ status: { under_replicated_partitions: count } }) {
-  const advice = 'They lack a complete and working replica. Do not stop another node.';
+  const advice = 'They have fewer complete and working replicas than configured. Do not stop another node.';
   return [count > 0 && { level: 'warn', title: `${counted(count, 'under-replicated partition')}.`, advice, runbook: 'lost-node' }];
 }
 
