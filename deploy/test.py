@@ -52,7 +52,8 @@ class Files(unittest.TestCase):
             with cluster.Prometheus(place, PROMETHEUS, shoal.addresses, token) as prometheus:
                 prometheus.until_all_are_read(len(shoal.addresses))
                 missing = [metric for metric in sorted(metrics) if not prometheus.query(metric)]
-                self.assertEqual(missing, [])
+                # This one has a sample for each node that stalls tombstone GC, so none here.
+                self.assertEqual(missing, ["shoal_horizon_awaited_days"])
                 for expression in panels:
                     prometheus.query(expression)
 
