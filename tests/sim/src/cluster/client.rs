@@ -182,7 +182,8 @@ impl Client {
             }
             Outcome::Response(Err(error)) => {
                 world.count(error.code());
-                judge(world, &error);
+                let running = self.attempts.get(&attempt).and_then(|op| self.running.get(op));
+                judge(world, &error, running.map(|running| &running.task));
                 End::Responded(error)
             }
             Outcome::NotSent => End::NotSent,

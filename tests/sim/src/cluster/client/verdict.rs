@@ -6,9 +6,10 @@ use shoal_client::session::{self, Observed, Verdict};
 use shoal_client::write::{NextForm, next_form};
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Object;
 
 use super::{BoundWrite, CLIENTS, Client, Intent, Memory, Task, place_text};
-use crate::cluster::history::{BegunRead, Fate, History, SentWrite, Write};
+use crate::cluster::history::{BegunRead, Fate, History, SentWrite, Write, opened};
 use crate::cluster::world::World;
 
 impl Client {
@@ -41,7 +42,7 @@ impl Client {
                     match result {
                         Ok(response) => self.complete(world, history, task, response),
                         Err(error) => {
-                            judge(world, &error);
+                            judge(world, &error, Some(&task));
                             let may_have_happened = error.may_have_happened();
                             let why = GiveUp { may_have_happened, response: Some(error), sent: true };
                             self.fail(world, history, task, &why);
@@ -110,8 +111,23 @@ impl Client {
     }
 }
 
-/// Reports errors that a correct client must never get in a cluster that loses nothing.
-pub(super) fn judge(world: &mut World, error: &RequestError) {
+/// Returns whether `found` lacks something that the reader has seen, but no acknowledged write that it must show.
+fn lacks_only_unacknowledged(task: &Task, found: &[u8]) -> bool {
+    let Task::Read { get, floor, .. } = task else { return false };
+    let found = Object::decode(found).expect("nodes send canonical objects");
+    found.context().covers_all(floor)
+        && get.min_ctx.as_ref().is_some_and(|seen| !found.context().covers_all(&opened(seen)))
+}
+
+/// Reports errors that a correct client must never get. `task` is `None` if the operation has already ended.
+pub(super) fn judge(world: &mut World, error: &RequestError, task: Option<&Task>) {
+    // A read can show an unacknowledged write whose only copy is then lost (docs/guarantees.md).
+    if let RequestError::ContextLost { object } = error
+        && world.loses_a_disk()
+        && task.is_none_or(|task| lacks_only_unacknowledged(task, object))
+    {
+        return;
+    }
     let wrong = matches!(
         error,
         RequestError::BadRequest { .. }

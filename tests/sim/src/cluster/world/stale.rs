@@ -54,6 +54,11 @@ struct Restored {
 }
 
 impl World {
+    /// Returns whether a machine loses its disk in this history.
+    pub(in crate::cluster) fn loses_a_disk(&self) -> bool {
+        self.profile.loser.is_some()
+    }
+
     /// Returns a copy of the machine's disk before a start, if this machine is going to lose its disk.
     pub(super) fn keep_disk(&self, node: usize) -> Option<SimDisk> {
         (self.profile.loser == Some(node)).then(|| self.hosts[node].disk.copy())
