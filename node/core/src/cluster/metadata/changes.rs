@@ -310,7 +310,7 @@ impl Changes {
         *last = Some(id);
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);
-        state.keyspaces.records.insert(id, record);
+        state.keyspaces.records_mut().insert(id, record);
         Ok((info, Some(ChangeStage::Propose)))
     }
 
@@ -341,7 +341,7 @@ fn set(
     if change == KeyspaceChange::default() {
         return Ok((info, None));
     }
-    if let Some(record) = state.keyspaces.records.get_mut(&info.id) {
+    if let Some(record) = state.keyspaces.records_mut().get_mut(&info.id) {
         record.set(change, marker);
     }
     Ok((info, Some(ChangeStage::Set { change, marker })))

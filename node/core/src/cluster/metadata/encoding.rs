@@ -122,7 +122,8 @@ pub(super) fn encode(state: &MetadataState, similar: SimilarState<'_>) -> Encode
 
 pub(super) fn decode(encoded: &EncodedState, similar: SimilarState<'_>) -> Result<MetadataState, StateError> {
     let mut state = MetadataState::default();
-    if let Some((other, _)) = similar.filter(|(_, other)| other.schema.fingerprint == encoded.schema.fingerprint) {
+    let same_schema = similar.filter(|(_, other)| other.schema.fingerprint == encoded.schema.fingerprint);
+    if let Some((other, _)) = same_schema {
         state.keyspaces.clone_from(&other.keyspaces);
         state.credentials.clone_from(&other.credentials);
         state.policy.clone_from(&other.policy);
@@ -137,8 +138,9 @@ pub(super) fn decode(encoded: &EncodedState, similar: SimilarState<'_>) -> Resul
 
     // Only the canonical encoding of a state is accepted.
     let Credentials { records, revoked, .. } = &state.credentials;
-    let is_disjoint = state.keyspaces.records.keys().all(|id| !state.keyspaces.dropped.contains(id))
-        && records.keys().all(|id| !revoked.contains(id));
+    let is_disjoint = same_schema.is_some()
+        || state.keyspaces.records.keys().all(|id| !state.keyspaces.dropped.contains(id))
+            && records.keys().all(|id| !revoked.contains(id));
     let again = encode(&state, similar);
     let is_same =
         again.schema.fingerprint == encoded.schema.fingerprint && again.fingerprint() == encoded.fingerprint();
@@ -222,7 +224,7 @@ fn add_all(state: &mut MetadataState, set: &PartSet) -> Result<(), StateError> {
 /// Puts a part into a state that is being decoded. Parts come in any order.
 fn add(state: &mut MetadataState, part: StatePart) {
     match part {
-        StatePart::Keyspace(id, record) => _ = state.keyspaces.records.insert(id, KeyspaceRecord::from(*record)),
+        StatePart::Keyspace(id, record) => _ = state.keyspaces.records_mut().insert(id, KeyspaceRecord::from(*record)),
         StatePart::Dropped(first, last) => state.keyspaces.dropped.insert(first, last),
         StatePart::Credential(credential) => _ = state.credentials.records.insert(credential.id(), credential),
         StatePart::Limits(name, limits) => _ = state.credentials.limits.insert(name, limits),

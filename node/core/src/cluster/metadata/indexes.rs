@@ -67,7 +67,7 @@ pub enum IndexEvidence {
 impl MetadataState {
     /// Adds evidence, unless its definition is dropped or merged. Returns whether it was new.
     pub(super) fn note_index_evidence(&mut self, id: DefinitionId, news: IndexEvidence) -> bool {
-        let Some(record) = self.keyspaces.records.get_mut(&id.keyspace) else { return false };
+        let Some(record) = self.keyspaces.records_mut().get_mut(&id.keyspace) else { return false };
         if record.indexes.definitions.iter().all(|one| one.stamp != id.stamp) {
             return false;
         }
@@ -204,7 +204,7 @@ impl IndexCommand {
     pub(super) fn apply(mut self, keyspaces: &mut KeyspaceTable) -> Result<IndexChange, RequestError> {
         let all_count: usize = keyspaces.records.values().map(|record| record.indexes.definitions.len()).sum();
         let record =
-            keyspaces.records.get_mut(&self.keyspace).ok_or(RequestError::KeyspaceGone { id: self.keyspace })?;
+            keyspaces.records_mut().get_mut(&self.keyspace).ok_or(RequestError::KeyspaceGone { id: self.keyspace })?;
         let (table, name) = (&mut record.indexes, &self.name);
         let time = table.seen.values().max().map_or(0, |last| last.saturating_add(1));
 
@@ -251,7 +251,7 @@ impl IndexChange {
     /// to be withdrawn, until its time `is_over`. A creation that fails is withdrawn.
     pub(super) fn verdict(&self, keyspaces: &mut KeyspaceTable, is_over: bool) -> Option<Result<(), RequestError>> {
         let IndexCommand { keyspace, name, spec: Some(spec), store } = &self.command else { return Some(Ok(())) };
-        let Some(table) = keyspaces.records.get_mut(keyspace).map(|record| &mut record.indexes) else {
+        let Some(table) = keyspaces.records_mut().get_mut(keyspace).map(|record| &mut record.indexes) else {
             return Some(Err(RequestError::KeyspaceGone { id: *keyspace }));
         };
         match (table.admit(name, spec), table.has(name, spec)) {

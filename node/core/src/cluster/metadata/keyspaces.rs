@@ -11,6 +11,7 @@
 //! id (a process counts its ids up from a random one).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crdts::{CvRDT, LWWReg};
 use rand_core::Rng;
@@ -89,19 +90,27 @@ impl KeyspaceRecord {
 /// All keyspaces, and the ids of dropped ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyspaceTable {
-    pub(super) records: BTreeMap<KeyspaceId, KeyspaceRecord>,
+    /// Shared between copies of the state, so that a change of progress neither copies nor compares them.
+    pub(super) records: Arc<BTreeMap<KeyspaceId, KeyspaceRecord>>,
     pub(super) dropped: DroppedKeyspaces,
 }
 
 impl KeyspaceTable {
+    pub(super) fn records_mut(&mut self) -> &mut BTreeMap<KeyspaceId, KeyspaceRecord> {
+        Arc::make_mut(&mut self.records)
+    }
+
     pub(super) fn join(&mut self, other: &Self) {
+        if self == other {
+            return;
+        }
         for (first, last) in other.dropped.ranges() {
             self.dropped.insert(first, last);
         }
-        for (id, record) in &other.records {
-            self.records.entry(*id).and_modify(|mine| mine.join(record)).or_insert_with(|| record.clone());
+        for (id, record) in other.records.iter() {
+            self.records_mut().entry(*id).and_modify(|mine| mine.join(record)).or_insert_with(|| record.clone());
         }
-        self.records.retain(|id, _| !self.dropped.contains(id));
+        Arc::make_mut(&mut self.records).retain(|id, _| !self.dropped.contains(id));
     }
 
     /// Returns an id of `today` for a new keyspace: the one after `last`, so that dropped ids form ranges, or else a random one.
@@ -138,7 +147,7 @@ impl KeyspaceTable {
 
     pub(super) fn drop(&mut self, id: KeyspaceId) {
         self.dropped.insert(id, id);
-        self.records.remove(&id);
+        self.records_mut().remove(&id);
     }
 
     /// Drops all unused ids of the days before `day`, so that only live keyspaces divide their ranges. The table must have
@@ -154,7 +163,7 @@ impl KeyspaceTable {
     }
 
     pub(super) fn establish(&mut self, id: KeyspaceId) {
-        if let Some(record) = self.records.get_mut(&id) {
+        if let Some(record) = self.records_mut().get_mut(&id) {
             record.is_established = true;
         }
     }

@@ -58,7 +58,7 @@ impl MetadataState {
         let unknown = || RequestError::UnknownKeyspace { name: scope.keyspace.clone() };
         let info = self.keyspace_by_name(&scope.keyspace).ok_or_else(unknown)?;
         let count: u64 = self.keyspaces.records.values().map(|record| record.quotas.limits.len() as u64).sum();
-        let table = &mut self.keyspaces.records.get_mut(&info.id).ok_or_else(unknown)?.quotas;
+        let table = &mut self.keyspaces.records_mut().get_mut(&info.id).ok_or_else(unknown)?.quotas;
 
         if info.spec.layout == KeyspaceLayout::Key && scope.target != QuotaTarget::One(Default::default()) {
             let reason = format!("the keyspace `{}` has the layout `key`, and no collections", info.name);

@@ -336,7 +336,7 @@ mod tests {
             (4, Some(id)) => state.keyspaces.drop(id),
             (5, Some(id)) => {
                 let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(step as u32 + 1)) };
-                state.keyspaces.records.get_mut(&id).unwrap().set(change, marker);
+                state.keyspaces.records_mut().get_mut(&id).unwrap().set(change, marker);
             }
             (7, _) => {
                 let rate = RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
@@ -360,7 +360,7 @@ mod tests {
             _ => {
                 let name = KeyspaceName::new(format!("k{}", rng.next_u64() % 3)).unwrap();
                 let record = KeyspaceRecord::proposed(name, spec(), node, marker);
-                state.keyspaces.records.insert(KeyspaceId(rng.next_u64()), record);
+                state.keyspaces.records_mut().insert(KeyspaceId(rng.next_u64()), record);
             }
         }
     }
@@ -431,7 +431,7 @@ mod tests {
         let empty = state.clone();
         let record =
             KeyspaceRecord::proposed(KeyspaceName::new("k").unwrap(), spec(), NodeId(1), Marker(Hlc(1), Actor(1)));
-        state.keyspaces.records.insert(KeyspaceId(1), record);
+        state.keyspaces.records_mut().insert(KeyspaceId(1), record);
         assert_eq!(state.view(), empty.view());
         assert_ne!(state.fingerprint(), empty.fingerprint());
         state.announce(NodeId(1), Actor(1));

@@ -134,7 +134,7 @@ fn before_the_horizon_only_live_keyspaces_divide_the_dropped_ids() {
     let mut old_disk = MetadataState::default();
     for day in 1..=5 {
         acknowledged(&mut world, create("app"));
-        old_disk.keyspaces.records.extend(world.metadata(0).state().keyspaces.records.clone());
+        old_disk.keyspaces.records_mut().extend(world.metadata(0).state().keyspaces.records.as_ref().clone());
         acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
         advance_gc(&mut world, 0, |news| news.today = Day(day));
     }
