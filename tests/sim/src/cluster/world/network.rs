@@ -35,12 +35,21 @@ pub(super) struct Network {
     /// Factor by which the messages of an endpoint are slower than usual.
     slow: BTreeMap<usize, u32>,
     pub(super) connections: BTreeMap<Pair, Connection>,
+    /// The endpoints of every connection so far, by its number.
+    pairs: BTreeMap<u64, Pair>,
     epochs: u64,
 }
 
 impl Network {
     pub(super) fn new(profile: NetworkProfile) -> Self {
-        Self { profile, stopped: BTreeMap::new(), slow: BTreeMap::new(), connections: BTreeMap::new(), epochs: 0 }
+        Self {
+            profile,
+            stopped: BTreeMap::new(),
+            slow: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            pairs: BTreeMap::new(),
+            epochs: 0,
+        }
     }
 
     pub(super) fn stop(&mut self, pairs: &[Pair]) {
@@ -97,6 +106,7 @@ impl Network {
     /// Adds a connection, and returns its number.
     pub(super) fn connect(&mut self, pair: Pair, boot: u32) -> u64 {
         self.epochs += 1;
+        self.pairs.insert(self.epochs, pair);
         self.connections.insert(pair, Connection { epoch: self.epochs, boot, silent_since: None });
         self.epochs
     }
@@ -130,7 +140,8 @@ impl Network {
 
     /// Returns the endpoints of a connection, if it still exists.
     pub(super) fn pair_of(&self, epoch: u64) -> Option<Pair> {
-        self.connections.iter().find(|(_, connection)| connection.epoch == epoch).map(|(pair, _)| *pair)
+        let pair = *self.pairs.get(&epoch)?;
+        (self.connections.get(&pair)?.epoch == epoch).then_some(pair)
     }
 }
 
