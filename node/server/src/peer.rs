@@ -217,7 +217,7 @@ async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Wai
 }
 
 /// Connects to a node at an address that is not `used`, and adds that address. Attempts overlap as in Happy Eyeballs (RFC 8305),
-/// so a silent address or name server hardly delays the others. All begin anew when the node has moved.
+/// so a silent address or name server hardly delays the others. All restart when the node has moved.
 async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
     node: NodeId,
     known: &KnownPeer,

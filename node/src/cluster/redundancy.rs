@@ -16,7 +16,7 @@ pub(super) fn summary(status: &Status) -> String {
     if causes.is_empty() { count } else { format!("{count} ({})", causes.join(", ")) }
 }
 
-/// Returns what is known to be wrong with the replicas of a member.
+/// Returns the known problem with the replicas of a member.
 pub(super) const fn fault(member: &MemberStatus) -> Option<&'static str> {
     match member.condition {
         MemberCondition::StoreFailed => Some("store failed"),

@@ -49,7 +49,7 @@ impl Batches {
         Self { open: BTreeMap::new(), next_number }
     }
 
-    /// Returns the deadline of the oldest batch. Later ones can wait for it, because nobody needs their end.
+    /// Returns the deadline of the oldest batch. Later ones can wait for it, because no caller needs their end.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.open.values().next().map(|batch| batch.deadline)
     }
