@@ -37,6 +37,8 @@ pub(super) struct Network {
     /// Factor by which the messages of an endpoint are slower than usual.
     slow: BTreeMap<usize, u32>,
     pub(super) connections: BTreeMap<Pair, Connection>,
+    /// The endpoints of every connection so far, by its number.
+    pairs: BTreeMap<u64, Pair>,
     epochs: u64,
 }
 
@@ -49,6 +51,7 @@ impl Network {
             stopped: BTreeMap::new(),
             slow: BTreeMap::new(),
             connections: BTreeMap::new(),
+            pairs: BTreeMap::new(),
             epochs: 0,
         }
     }
@@ -119,6 +122,7 @@ impl Network {
     /// Adds a connection, and returns its number.
     pub(super) fn connect(&mut self, pair: Pair, boot: u32) -> u64 {
         self.epochs += 1;
+        self.pairs.insert(self.epochs, pair);
         self.connections.insert(pair, Connection { epoch: self.epochs, boot, silent_since: None });
         self.epochs
     }
@@ -152,7 +156,8 @@ impl Network {
 
     /// Returns the endpoints of a connection, if it still exists.
     pub(super) fn pair_of(&self, epoch: u64) -> Option<Pair> {
-        self.connections.iter().find(|(_, connection)| connection.epoch == epoch).map(|(pair, _)| *pair)
+        let pair = *self.pairs.get(&epoch)?;
+        (self.connections.get(&pair)?.epoch == epoch).then_some(pair)
     }
 }
 
