@@ -108,7 +108,8 @@ test('selected fields and aggregates follow offline writes, and count the value 
 
   for (const [wrong, place] of [[query, 'sum'], [{ where: { or: [{ id }] } }, 'where.or.0']]) await assert.rejects(here.find(wrong), { problem: { place } });
   await here.update('a', { title: 'x'.repeat(4097) });
-  assert.deepEqual([totals.value.error.problem, totals.value.max, totals.value.count], [{ limit: 'min_max_bytes' }, {}, 2]);
+  assert.deepEqual([totals.value.error.code, totals.value.max, totals.value.count], ['limit', {}, 2]);
+  assert.match(totals.value.error.message, /^limit `min_max_bytes` exceeded/);
 });
 
 test('the aggregates of several pages combine exactly', async () => {
