@@ -202,8 +202,10 @@ impl Sandbox {
                 | DataRequest::Find(_)
                 | DataRequest::GetPart(..)
                 | DataRequest::Numbered { .. }
-                | DataRequest::ProposeOnce(_),
-            ) => Err(RequestError::Unsupported),
+                | DataRequest::ProposeOnce(_)
+                | DataRequest::Step(_),
+            )
+            | ClientRequest::Transaction(_) => Err(RequestError::Unsupported),
             ClientRequest::Batch(batch) if batch.is_empty() => Ok(ClientResponse::Batch(Vec::new())),
             ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_) | DataRequest::Scan(_))
             | ClientRequest::Batch(_)

@@ -259,6 +259,13 @@ pub enum ClientResponse {
     /// One report on the other regions for each known member, in id order.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Regions(Vec<crate::region::RegionView>),
+    /// The outcome of a transaction.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Transacted(crate::transaction::TransactionOutcome),
+    /// The result of a step of a transaction. It never leaves the node, so it has no encoding.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[serde(skip)]
+    Stepped(Box<crate::transaction::StepResult>),
 }
 
 impl ClientResponse {

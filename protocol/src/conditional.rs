@@ -102,6 +102,9 @@ pub enum Change {
     /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest` instead.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Group(Box<crate::group::RowChange>),
+    /// A step of a transaction. Only nodes send it; clients send a `Transaction`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Step(Box<crate::transaction::TransactionStep>),
 }
 
 /// What must be true of a key for a write.
@@ -284,10 +287,22 @@ impl Proposal {
     /// Returns the bytes of the value that is written, or of a patch and its filter.
     #[must_use]
     pub fn written_bytes(&self) -> usize {
-        let Some(write) = &self.write else { return 0 };
-        let filter_bytes =
-            if let Change::Patch { filter: Some(filter), .. } = &write.change { filter.len() } else { 0 };
-        write.change.value().map_or(0, |value| value.bytes.len()) + filter_bytes
+        self.write.as_ref().map_or(0, |write| write.change.written_bytes())
+    }
+
+    /// Creates the proposal for a step of the transaction with this idempotency key.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[must_use]
+    pub fn of_step(place: Place, idempotency_key: IdempotencyKey, step: crate::transaction::TransactionStep) -> Self {
+        let write = ConditionalWrite { change: Change::Step(Box::new(step)), fence: None, idempotency_key };
+        Self { place, write: Some(Box::new(write)), is_failover: false }
+    }
+
+    /// Returns the step of a transaction, if this is one.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[must_use]
+    pub fn step(&self) -> Option<&crate::transaction::TransactionStep> {
+        if let Change::Step(step) = &self.write.as_ref()?.change { Some(&**step) } else { None }
     }
 }
 
@@ -325,8 +340,19 @@ impl Change {
             | Self::Release { .. }
             | Self::Refence { .. } => None,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Group(_) => None,
+            Self::Group(_) | Self::Step(_) => None,
         }
+    }
+
+    /// Returns the bytes of the value that is written, or of a patch and its filter.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+        if let Self::Step(step) = self {
+            return step.written_bytes();
+        }
+        let filter_bytes = if let Self::Patch { filter: Some(filter), .. } = self { filter.len() } else { 0 };
+        self.value().map_or(0, |value| value.bytes.len()) + filter_bytes
     }
 
     /// Returns whether the change does more than to delete a value or to keep it.
@@ -339,6 +365,10 @@ impl Change {
             Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Group(change) => change.adds(),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Step(step) => {
+                matches!(step.action(), Some(crate::transaction::ActionKind::Write(change)) if change.brings_content())
+            }
         }
     }
 

@@ -61,7 +61,8 @@ pub enum RequestError {
     Limit {
         /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`, `ranges`, `collection`,
         /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`,
-        /// `consistent_value`, `watches`, `sum_digits`, `min_max_bytes`, `areas`.
+        /// `consistent_value`, `watches`, `sum_digits`, `min_max_bytes`, `areas`, `transaction_actions`,
+        /// `transaction_bytes`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,
@@ -283,6 +284,15 @@ pub enum RequestError {
         /// The number of the write.
         number: u32,
     },
+    /// Other requests kept the keys of a transaction busy until its deadline. Nothing changed. Send it again with a new
+    /// idempotency key.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[error("other requests kept the keys of the transaction busy; try again with a new idempotency key")]
+    Conflict,
+    /// Another transaction has this idempotency key. Nothing changed.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[error("the idempotency key was already used for another transaction; use a new one")]
+    IdempotencyKeyReused,
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
@@ -412,6 +422,10 @@ impl RequestError {
             Self::NumberTooEarly { .. } => "number_too_early",
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::NumberReused { .. } => "number_reused",
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Conflict => "conflict",
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::IdempotencyKeyReused => "idempotency_key_reused",
         }
     }
 

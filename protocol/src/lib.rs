@@ -39,4 +39,5 @@ pub mod repair;
 pub mod sorted;
 pub mod time;
 pub mod trace;
+pub mod transaction;
 pub mod watch;

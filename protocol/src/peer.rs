@@ -34,6 +34,7 @@ use crate::quota::{SubtreeBytes, UsageRequest};
 use crate::region::{RegionLink, RegionSync};
 use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
+use crate::transaction::StepResult;
 use crate::watch::{WatchRequest, WatchResponse};
 
 pub use acks::{Applied, RelayedAck, StoreGeneration};
@@ -520,6 +521,8 @@ pub enum PeerResponse {
     },
     /// The outcome of a conditional write. A majority has stored it.
     Decided(Outcome),
+    /// The result of a step of a transaction, or the intent that a read or write has met.
+    Stepped(Box<StepResult>),
     /// Keys from the change feed of a partition.
     ChangedKeys {
         /// The store whose feed this is.
@@ -566,6 +569,8 @@ impl PeerResponse {
             row.object.as_ref().map_or(0, Bytes::len)
         } else if let Self::Entries(page) = self {
             page.bytes_count()
+        } else if let Self::Stepped(result) = self {
+            result.shown_bytes()
         } else if let Self::Voted(voted) = self {
             voted.vote.object.as_ref().map_or(0, Bytes::len)
         } else if let Self::ChangedKeys { found, .. } = self {

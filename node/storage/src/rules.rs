@@ -251,6 +251,64 @@ pub enum Rule {
     OwnRegionConfirms,
     /// A node that drains or leaves passes its hints only to nodes of their area.
     HintsStayInArea,
+    /// A record commits only the attempt with which it is pending.
+    CommitNeedsItsAttempt,
+    /// The intent of a pending attempt is dropped only after its record was aborted.
+    AbortsAreRecordedFirst,
+    /// An intent is applied only if its committed record lists its version.
+    RecordsNameIntents,
+    /// A resolve concerns only the intent with its version.
+    ResolvesNameIntents,
+    /// A record is finished only when all its intents are resolved.
+    RecordsOutliveIntents,
+    /// A transaction is reported as refused only when its record says so.
+    RefusalsAreRecorded,
+    /// A transaction does not begin if its record may have been dropped.
+    DroppedRecordsCount,
+    /// A check holds its key like a write.
+    ChecksLeaveIntents,
+    /// No write changes a key that has an intent.
+    WritesWaitForIntents,
+    /// No condition is judged on a key that has the intent of another attempt.
+    RefusalsWaitForIntents,
+    /// No value expires under an intent.
+    ExpiryWaitsForIntents,
+    /// A read that meets the intent of a write asks its record.
+    ReadsAskTheRecord,
+    /// A read begins again if the record no longer knows the intent.
+    ReadsLookAgain,
+    /// A snapshot needs two passes with equal versions.
+    SnapshotsReadTwice,
+    /// A key without a row has the floor as its version.
+    PurgedKeysShowTheFloor,
+    /// A commit is reported only when all its values are in their rows.
+    SuccessWaitsForResolves,
+    /// Sweeps list the rows with an intent or an open record.
+    SweepsFindIntents,
+    /// A store that has closed a day grants no epoch and accepts no ballot below its floor.
+    ClosedDaysTakeNoVotes,
+    /// Consistent keys are purged only below a floor that every holder has settled.
+    EveryHolderSettles,
+    /// A row stays while its promise is not below the floor.
+    PromisesKeepTheirRow,
+    /// A row stays while one of its stamps is not from before the floor.
+    StampsKeepTheirRow,
+    /// A key without a row refuses the stamps from before the floor.
+    MissingRowsRefuseOldStamps,
+    /// All votes of a poll have the same horizon.
+    PollsHaveOneHorizon,
+    /// Repair refuses the copy of a consistent key from another horizon.
+    CopiesHaveOneHorizon,
+    /// A proposer forgets its kept states at a new horizon.
+    CachesEndWithTheHorizon,
+    /// A consistent value is absent only once a majority has accepted its expiry.
+    ExpiryIsAWrite,
+    /// A scan returns a consistent row unconfirmed only if a majority vouches for it.
+    ScansNeedVotes,
+    /// A backup reads no key under the intent of a write.
+    BackupsWaitForIntents,
+    /// A backup ends with a pass during which its replicas have accepted no intent of a write.
+    BackupsEndWithoutIntents,
 }
 
 impl Rule {
@@ -266,6 +324,39 @@ impl Rule {
         Self::RefusalsAreStored,
         Self::DroppedResultsCount,
         Self::RenewalsResetAges,
+    ];
+
+    /// The rules of transactions.
+    pub const TRANSACTIONS: [Self; 17] = [
+        Self::CommitNeedsItsAttempt,
+        Self::AbortsAreRecordedFirst,
+        Self::RecordsNameIntents,
+        Self::ResolvesNameIntents,
+        Self::RecordsOutliveIntents,
+        Self::RefusalsAreRecorded,
+        Self::DroppedRecordsCount,
+        Self::ChecksLeaveIntents,
+        Self::WritesWaitForIntents,
+        Self::RefusalsWaitForIntents,
+        Self::ExpiryWaitsForIntents,
+        Self::ReadsAskTheRecord,
+        Self::ReadsLookAgain,
+        Self::SnapshotsReadTwice,
+        Self::PurgedKeysShowTheFloor,
+        Self::SuccessWaitsForResolves,
+        Self::SweepsFindIntents,
+    ];
+
+    /// The rules of the purge of consistent keys.
+    pub const PURGE: [Self; 8] = [
+        Self::ClosedDaysTakeNoVotes,
+        Self::EveryHolderSettles,
+        Self::PromisesKeepTheirRow,
+        Self::StampsKeepTheirRow,
+        Self::MissingRowsRefuseOldStamps,
+        Self::PollsHaveOneHorizon,
+        Self::CopiesHaveOneHorizon,
+        Self::CachesEndWithTheHorizon,
     ];
 
     /// The rules of queries.

@@ -30,6 +30,9 @@ pub enum ClientRequest {
     Cluster(ClusterRequest),
     /// Manage credentials.
     Access(AccessRequest),
+    /// Read and write several keys of consistent keyspaces atomically. Response: `Transacted`. Browsers use the JSON API for it.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Transaction(Box<crate::transaction::Transaction>),
 }
 
 /// A request to read or write data.
@@ -79,6 +82,11 @@ pub enum DataRequest {
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[serde(skip)]
     GetPart(Box<Get>, crate::object::Footprint),
+    /// Carry out a `Proposal::of_step`. Response: `Stepped`, and never `Blocked`, because the node settles the intents that it
+    /// meets. A plain read waits for the intent of a write here, and gets `Got`. Only a node itself makes this request.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[serde(skip)]
+    Step(Proposal),
 }
 
 /// A request that may stand in a batch. It has the same response as the `DataRequest` of this name.

@@ -32,6 +32,8 @@ impl ClientRequest {
             Self::Data(request) => request.written_bytes(),
             Self::Batch(items) => items.iter().map(BatchItem::written_bytes).sum(),
             Self::Keyspace(_) | Self::Cluster(_) | Self::Access(_) => 0,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Transaction(transaction) => transaction.written_bytes(),
         }
     }
 }
@@ -50,7 +52,7 @@ impl DataRequest {
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => operate.operation.bytes_count(),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::ProposeOnce(proposal) => proposal.written_bytes(),
+            Self::ProposeOnce(proposal) | Self::Step(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => 0,
@@ -79,7 +81,7 @@ impl DataRequest {
             | Self::Watch(_)
             | Self::Propose(_) => None,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::GetPart(..) | Self::Numbered { .. } | Self::ProposeOnce(_) => None,
+            Self::GetPart(..) | Self::Numbered { .. } | Self::ProposeOnce(_) | Self::Step(_) => None,
         }
     }
 
@@ -93,7 +95,7 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
             Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) | Self::ProposeOnce(_) => 0,
+            Self::Backup(_) | Self::Find(_) | Self::ProposeOnce(_) | Self::Step(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => bytes_of(operate.context.as_slice()),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
@@ -116,7 +118,7 @@ impl DataRequest {
             Self::ProposeOnce(proposal) => is_plain_delete(proposal),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => false,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => false,
+            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) | Self::Step(_) => false,
         }
     }
 
@@ -133,7 +135,7 @@ impl DataRequest {
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => at(Right::Write, &operate.place),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::ProposeOnce(proposal) => key_of(proposal),
+            Self::ProposeOnce(proposal) | Self::Step(proposal) => key_of(proposal),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(request) => {
                 Subject { right: Right::Read, keyspace: request.keyspace(), collection: None, key: None }

@@ -18,6 +18,7 @@ use crate::codec;
 use crate::conditional::{Ballot, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Version};
 use crate::id::Actor;
 use crate::time::{Day, Hlc, WallTime};
+use crate::transaction::{TransactionRecord, WriteIntent};
 
 /// The state of a key in a consistent keyspace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +46,18 @@ pub struct Ledger {
     pub stored_results: Vec<StoredResult>,
     /// The greatest stamp of all stored results that were dropped.
     pub dropped: Stamp,
+    /// From when a proposer deletes the value. The stored `Value` has no expiry, so no replica or reader acts by its own clock.
+    #[serde(default)]
+    pub expires_at: Option<WallTime>,
+    /// The prepared action of a transaction.
+    #[serde(default)]
+    pub intent: Option<Box<WriteIntent>>,
+    /// The transactions whose anchor this key is, in the order of the stamps.
+    #[serde(default)]
+    pub records: Vec<TransactionRecord>,
+    /// The greatest stamp of all records that were dropped.
+    #[serde(default)]
+    pub records_dropped: Stamp,
 }
 
 /// A lease on a key. No time is stored: each proposer measures for itself how long it has known a version.
@@ -97,10 +110,10 @@ impl Versioned {
         self.with_ledger(&self.ledger)
     }
 
-    /// Returns the object for a client, which has no stored results.
+    /// Returns the object for a client, which has no stored results, intent or records.
     #[must_use]
     pub fn shown(&self) -> Object {
-        self.with_ledger(&Ledger { stored_results: Vec::new(), ..self.ledger })
+        self.with_ledger(&Ledger { stored_results: Vec::new(), intent: None, records: Vec::new(), ..self.ledger })
     }
 
     fn with_ledger(&self, ledger: &Ledger) -> Object {
@@ -123,6 +136,14 @@ impl Versioned {
         let mut context = self.ballot.epoch().promise().context;
         context.insert_range(BALLOTS, 0, 2 * self.ballot.0);
         Object::new(context, Body { register, ..Body::default() })
+    }
+}
+
+impl Ledger {
+    /// Returns whether the key has an intent or an open record.
+    #[must_use]
+    pub fn has_open_transaction(&self) -> bool {
+        self.intent.is_some() || self.records.iter().any(|record| record.state.is_open())
     }
 }
 

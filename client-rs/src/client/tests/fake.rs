@@ -326,10 +326,12 @@ impl FakeCluster {
                 DataRequest::OperateOnCopy(_)
                 | DataRequest::GetPart(..)
                 | DataRequest::Numbered { .. }
-                | DataRequest::ProposeOnce(_),
+                | DataRequest::ProposeOnce(_)
+                | DataRequest::Step(_),
             )
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
+            | ClientRequest::Transaction(_)
             | ClientRequest::Access(_) => {
                 Err(RequestError::BadRequest { reason: "not supported by the test cluster".into() })
             }

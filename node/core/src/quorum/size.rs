@@ -66,6 +66,10 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         ClientResponse::ChangedKeys(page) => keys_bytes(&page.keys),
         ClientResponse::Batch(results) => results.iter().map(result_bytes).sum(),
         ClientResponse::Written(written) => written.context.0.len() + written.delta.len(),
+        ClientResponse::Transacted(outcome) => {
+            outcome.iter().flatten().filter_map(|result| result.value.as_ref()).map(|value| value.bytes.len()).sum()
+        }
+        ClientResponse::Stepped(result) => result.shown_bytes(),
         ClientResponse::Keyspace(_)
         | ClientResponse::Keyspaces(_)
         | ClientResponse::Routes(_)

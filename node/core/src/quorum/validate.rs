@@ -53,6 +53,10 @@ pub(crate) fn permit(
     if !cluster.region.is_empty() {
         keyspace(cluster, subject.keyspace)?;
     }
+    // A forged step could decide the transaction of another client.
+    if matches!(request, DataRequest::Propose(proposal) if proposal.step().is_some()) {
+        return Err(RequestError::BadRequest { reason: "only nodes send the steps of transactions".into() });
+    }
     if *rights == Rights::ALL {
         return Ok(None);
     }

@@ -255,7 +255,7 @@ impl RequestClass {
             DataRequest::Numbered { operate, .. } => {
                 Some(write(operate.place.keyspace, operate.w, operate.quorum.or(Some(QuorumMode::Strict))))
             }
-            DataRequest::Propose(_) | DataRequest::ProposeOnce(_) => Some(Self::Proposal),
+            DataRequest::Propose(_) | DataRequest::ProposeOnce(_) | DataRequest::Step(_) => Some(Self::Proposal),
             DataRequest::Scan(_) | DataRequest::Find(_) => {
                 request.scan().map(|scan| Self::Page(read(scan.keyspace, scan.r)))
             }

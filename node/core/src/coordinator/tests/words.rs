@@ -55,6 +55,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Ranges(_)
         | PeerResponse::Batch(_)
         | PeerResponse::Voted(_)
+        | PeerResponse::Stepped(_)
         | PeerResponse::Current { .. }
         | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Entries(_)

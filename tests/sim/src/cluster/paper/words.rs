@@ -180,6 +180,7 @@ impl Tale {
             | PeerResponse::Relayed(_)
             | PeerResponse::Regions(_)
             | PeerResponse::Decided(_)
+            | PeerResponse::Stepped(_)
             | PeerResponse::Processes { .. }
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)

@@ -1,0 +1,132 @@
+//! The steps of two-phase commit. Each is one operation on the Paxos register of one key.
+//!
+//! Shape: a step travels as `Change::Step`, in a `ConditionalWrite` with the idempotency key of its transaction.
+//! Source: docs/design/transactions.md#steps.
+//! Invariant: every step may be repeated or arrive late, so none leaves a stored result.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{ActionKind, ActionResult, AttemptId, IntentName, PreparedKey, RecordState, UnmetAction};
+use crate::address::Place;
+use crate::conditional::{Stamp, Unmet, Version};
+use crate::distance::Distance;
+
+/// A step. All but `Prepare` and `Resolve` go to the anchor, ignore its intent, and have the result `Record`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransactionStep {
+    /// Make the record pending with a new attempt, if it is absent or pending with `over`.
+    /// Errors: `IdempotencyKeyRefused` if it may have been dropped, `IdempotencyKeyReused`, `Overloaded`.
+    Begin {
+        /// See `Transaction::digest`.
+        digest: u32,
+        /// A number by which the sender recognizes its attempt, also if this step is applied twice.
+        coordinator: u64,
+        /// The attempt of another coordinator that has taken too long.
+        over: Option<AttemptId>,
+    },
+    /// Store an intent, unless the key has one of this attempt. Result: `Prepared`, `Unmet` or `Blocked`.
+    Prepare {
+        /// The key that keeps the record.
+        anchor: Place,
+        /// The attempt.
+        attempt: AttemptId,
+        /// See `IntentName::arrived`.
+        arrived: Stamp,
+        /// What to do.
+        kind: ActionKind,
+        /// The action's fencing token.
+        fence: Option<Version>,
+    },
+    /// Commit the record, if it is pending with this attempt. The transaction takes effect at this moment.
+    Commit {
+        /// The attempt.
+        attempt: AttemptId,
+        /// One for each action.
+        keys: Vec<PreparedKey>,
+    },
+    /// Remove the record, if it is pending with this attempt.
+    Abort(AttemptId),
+    /// Make the record refused, if it is pending or absent. Errors: as for `Begin`.
+    Refuse {
+        /// See `Transaction::digest`.
+        digest: u32,
+        /// Empty for `conflict`.
+        unmet: Vec<UnmetAction>,
+    },
+    /// Remove the key's intent, if it has this version. Result: `Resolved`.
+    Resolve {
+        /// The version of the intent.
+        intent: Version,
+        /// Whether to apply its write.
+        commits: bool,
+    },
+    /// Make the record finished, if it is committed with this attempt. Every `Resolve` must have been acknowledged.
+    Finish(AttemptId),
+    /// Change nothing. The proposer treats this step as a read.
+    ReadRecord,
+}
+
+/// A proposer's response to a step, or to any request that has met an intent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StepResult {
+    /// The record after the step; `None` if there is none.
+    Record(Option<RecordState>),
+    /// The key has an intent of this attempt.
+    Prepared {
+        /// The version of the intent.
+        intent: Version,
+        /// The result of the action, if the attempt commits.
+        result: ActionResult,
+    },
+    /// The key has no intent, and the action's condition does not hold.
+    Unmet(Unmet),
+    /// The key does not have the intent any more.
+    Resolved,
+    /// The key has the intent of another attempt. The request has changed nothing.
+    Blocked {
+        /// The intent.
+        by: IntentName,
+        /// For a read, the state without the intent, as in `PeerResponse::Current`.
+        object: Option<Bytes>,
+    },
+}
+
+impl TransactionStep {
+    /// Returns the action of a `Prepare`.
+    #[must_use]
+    pub const fn action(&self) -> Option<&ActionKind> {
+        if let Self::Prepare { kind, .. } = self { Some(kind) } else { None }
+    }
+
+    /// Returns the bytes of the values and names that the step brings.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        if let Self::Commit { keys, .. } = self {
+            keys.iter().map(|key| size_of::<PreparedKey>() + key.place.collection.len() + key.place.key.len()).sum()
+        } else {
+            self.action().map_or(0, ActionKind::written_bytes)
+        }
+    }
+}
+
+impl StepResult {
+    /// Returns the bytes of the value or object in the result.
+    #[must_use]
+    pub fn shown_bytes(&self) -> usize {
+        match self {
+            Self::Prepared { result, .. } => result.value.as_ref().map_or(0, |value| value.bytes.len()),
+            Self::Blocked { object, .. } => object.as_ref().map_or(0, Bytes::len),
+            Self::Record(_) | Self::Unmet(_) | Self::Resolved => 0,
+        }
+    }
+}
+
+/// Returns how long a pending attempt is left alone, if the farthest replica has this distance. `Prepare` and `Commit` take
+/// up to three round trips each.
+#[must_use]
+pub fn intent_patience(farthest: Distance) -> Duration {
+    Duration::from_secs(1) + 6 * farthest.round_trip()
+}
