@@ -102,14 +102,8 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
             DataRequest::GetPart(Box::new(Get { place, r: None, min_ctx: None, level: None }), footprint)
         }
         DataRequest::GetPart(..) => {
-            let operate = Operate {
-                place,
-                operation: Operation::CounterAdd { by: 1 },
-                context: None,
-                w: None,
-                quorum: None,
-                level: None,
-            };
+            let operation = Operation::CounterAdd { by: 1 };
+            let operate = Operate { place, operation, context, w, quorum, level: None };
             DataRequest::Numbered { operate: Box::new(operate), number: 1 }
         }
         DataRequest::Numbered { .. } => DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false }),
