@@ -7,7 +7,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
 use shoal_protocol::index::{Index, IndexStage};
 use shoal_protocol::object::DigestKey;
@@ -103,10 +103,15 @@ impl ClusterView<'_> {
         } else {
             tally.weakest(&counts)
         };
+        let Some((members, needed)) = weakest else {
+            return RequestError::Unavailable { replied: 0, needed: 1, region: None };
+        };
         let has_several = self.rings.iter().any(|ring| ring.sets(partition).len() > 1);
-        let member = weakest.and_then(|(members, _)| members.first()).filter(|_| has_several);
-        let (replied, needed) = tally.reach(counts);
-        RequestError::Unavailable { replied, needed, region: member.map(|node| self.rings.region_of(*node).to_owned()) }
+        RequestError::Unavailable {
+            replied: saturating_u8(members.iter().filter(|node| counts(node)).count()),
+            needed: *needed,
+            region: members.first().filter(|_| has_several).map(|node| self.rings.region_of(*node).to_owned()),
+        }
     }
 
     /// Returns whether a compound index, or one with sums, covers a key.

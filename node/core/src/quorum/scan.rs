@@ -158,7 +158,8 @@ impl ScanPages {
         }
         // Only a sort among deleted rows gets this far, and an index would not list them.
         let is_long = self.walk.taken_count() > EXAMINED_ROWS_MAX;
-        self.fail(cx, if is_long { self.selection.needs_index(self.obstacle) } else { self.walk.unavailable() })
+        let error = if is_long { self.selection.needs_index(self.obstacle) } else { self.walk.unavailable(cx.cluster) };
+        self.fail(cx, error)
     }
 
     /// Returns the next key to read, with the number under which `on_read` takes its result.
@@ -234,7 +235,7 @@ impl ScanPages {
             Halt::End => return self.finish(cx, None),
             Halt::Full => return self.finish(cx, self.frontier().cloned()),
             Halt::NextPlan => return self.next_plan(cx),
-            Halt::Unavailable => return self.fail(cx, self.walk.unavailable()),
+            Halt::Unavailable => return self.fail(cx, self.walk.unavailable(cx.cluster)),
         };
         self.state = state;
         if let Some(at) = wake {

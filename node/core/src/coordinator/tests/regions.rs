@@ -6,12 +6,17 @@ use shoal_protocol::region::Level;
 use super::*;
 
 fn world() -> Scene {
-    let region = |n: u64| [("eu", 0), ("us", 80), ("ap", 220)][(n as usize - 1) / 3];
-    let nodes = (1..=9).map(|n| (NodeId(n), NodeRole { region: region(n).0.into(), ..NodeRole::active("z") }));
-    let stores = (1..=9).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+    world_of(9)
+}
+
+/// Creates a cluster whose nodes from 10 on are in eu, too.
+fn world_of(count: u64) -> Scene {
+    let region = |n: u64| [("eu", 0), ("us", 80), ("ap", 220)][(n as usize - 1) / 3 % 3];
+    let nodes = (1..=count).map(|n| (NodeId(n), NodeRole { region: region(n).0.into(), ..NodeRole::active("z") }));
+    let stores = (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
     Scene {
         rings: Rings::new(&[Layout::new(Intent::first(nodes.collect()), stores)], None).unwrap(),
-        alive: (1..=9).map(NodeId).collect(),
+        alive: (1..=count).map(NodeId).collect(),
         far: (4..=9).map(|n| (NodeId(n), Distance::of(Duration::from_millis(region(n).1)))).collect(),
         ..Scene::new()
     }
@@ -43,6 +48,15 @@ fn relay(scene: &mut Scene, region: &str, nodes: &[u64]) {
 
 fn read_at(level: Level) -> DataRequest {
     DataRequest::Get(Get { place: place(), r: None, min_ctx: None, level: Some(level) })
+}
+
+fn scan_at(level: Level) -> DataRequest {
+    let DataRequest::Scan(scan) = scanning::keys(10) else { unreachable!() };
+    DataRequest::Scan(client::Scan { level: Some(level), ..scan })
+}
+
+fn lacks(region: &str, replied: u8) -> RequestError {
+    RequestError::Unavailable { replied, needed: 2, region: Some(region.into()) }
 }
 
 #[test]
@@ -87,10 +101,7 @@ fn a_lost_region_makes_an_open_write_unknown_and_is_named_to_later_requests() {
     }
     assert!(matches!(scene.response, Some(Err(RequestError::Unknown { .. }))));
     scene.start(read_at(Level::Each));
-    assert_eq!(
-        scene.response,
-        Some(Err(RequestError::Unavailable { replied: 0, needed: 2, region: Some("ap".into()) }))
-    );
+    assert_eq!(scene.response, Some(Err(lacks("ap", 0))));
 }
 
 #[test]
@@ -133,4 +144,17 @@ fn a_read_asks_only_the_nearest_regions_that_its_level_needs() {
         scene.wait(60);
         assert_eq!(["eu", "us", "ap"].map(|region| asked(&scene, region).len()), counts, "{level}");
     }
+}
+
+#[test]
+fn scans_and_watches_name_the_region_that_lacks_its_quorum() {
+    let mut scene = world();
+    scene.down(4);
+    scene.down(5);
+    scene.start(scan_at(Level::Each));
+    assert_eq!(scene.response, Some(Err(lacks("us", 1))));
+    scene.down(2);
+    scene.down(3);
+    scene.watch(None);
+    assert_eq!(scene.response, Some(Err(lacks("eu", 1))));
 }

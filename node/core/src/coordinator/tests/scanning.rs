@@ -5,7 +5,7 @@ use shoal_protocol::client::{Scan, ScanScope};
 
 use super::*;
 
-fn keys(limit: u32) -> DataRequest {
+pub(super) fn keys(limit: u32) -> DataRequest {
     let scope = ScanScope::Collection("c".into());
     DataRequest::Scan(Scan {
         keyspace: KeyspaceId(7),

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::IndexEntry;
 use shoal_protocol::peer::{PeerResponse, RangeSummary, Refusal};
@@ -237,7 +238,11 @@ impl Feeds {
         self.tally.reach(|node| self.feeds.get(node).is_some_and(counts))
     }
 
-    fn is_short(&self, counts: fn(&Feed) -> bool) -> bool {
+    pub(super) fn unavailable(&self, cluster: ClusterView<'_>, counts: fn(&Feed) -> bool) -> RequestError {
+        cluster.unavailable(self.list.partition, &self.tally, |node| self.feeds.get(node).is_some_and(counts))
+    }
+
+    pub(super) fn is_short(&self, counts: fn(&Feed) -> bool) -> bool {
         let (count, needed) = self.reach(counts);
         count < needed
     }

@@ -72,8 +72,8 @@ struct Progress {
     exempt_bytes: usize,
     unmerged_bytes: usize,
     lacks_wild_keys: bool,
-    /// How many replicas are left of a list that cannot reach its quorum, and how many it needs.
-    shortage: Option<(u8, u8)>,
+    /// The error of a list that cannot reach its quorum.
+    shortage: Option<RequestError>,
     /// Whether each partition seeks its quorum by itself, because replicas have refused a list of several.
     is_split: bool,
     has_ended: bool,
@@ -189,7 +189,7 @@ impl ListWalk {
                     self.begin(cluster, selection);
                     continue;
                 }
-                self.progress.shortage = Some(list.reach(|_| true));
+                self.progress.shortage = Some(list.unavailable(cluster, |_| true));
                 return Some(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
             }
             if has_head {
@@ -427,11 +427,11 @@ impl ListWalk {
     }
 
     /// Returns the error that describes the list that has too few replicas or the fewest responses, or else a read without any.
-    pub(super) fn unavailable(&self) -> RequestError {
-        let waiting = self.lists.iter().filter(|list| !list.comparison.has_head());
-        let lacking = waiting.map(|list| list.reach(Feed::is_ready)).filter(|(replied, needed)| replied < needed);
-        let (replied, needed) = self.progress.shortage.or(lacking.min()).unwrap_or((0, 1));
-        RequestError::Unavailable { replied, needed, region: None }
+    pub(super) fn unavailable(&self, cluster: ClusterView<'_>) -> RequestError {
+        let lacking = self.lists.iter().filter(|list| !list.comparison.has_head() && list.is_short(Feed::is_ready));
+        let slowest = lacking.min_by_key(|list| list.reach(Feed::is_ready));
+        let error = self.progress.shortage.clone().or_else(|| Some(slowest?.unavailable(cluster, Feed::is_ready)));
+        error.unwrap_or(RequestError::Unavailable { replied: 0, needed: 1, region: None })
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {

@@ -172,7 +172,7 @@ impl ChangePoll {
     /// Responds with the rows read so far. Fails if keys have changed, and none could be read.
     pub(super) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
         let is_told = |node: &NodeId| self.kind != PollKind::Beginning || self.told.contains_key(node);
-        match self.needs(cx.cluster, is_told).and_then(|()| self.reading.check_progress()) {
+        match self.needs(cx.cluster, is_told).and_then(|()| self.reading.check_progress(cx, self.watched.partition)) {
             Ok(()) => self.finish(cx),
             Err(error) => Step::Respond(Err(error)),
         }
@@ -306,7 +306,7 @@ impl ChangePoll {
         };
         let checked = match self.stage {
             PollStage::Unstarted | PollStage::Probed => return Step::Pending,
-            PollStage::Reading => return self.reading.lose(cx, node),
+            PollStage::Reading => return self.reading.lose(cx, self.watched.partition, node),
             PollStage::Gathering => Ok(()),
             PollStage::Probing | PollStage::Waiting => self.needs(cx.cluster, counts),
         };
@@ -345,8 +345,9 @@ impl ChangePoll {
 
     /// Checks that the replicas that satisfy `counts` are a quorum.
     fn needs(&self, cluster: ClusterView<'_>, counts: impl Fn(&NodeId) -> bool) -> Result<(), RequestError> {
-        let (replied, needed) = self.watched.quorum(cluster, self.kind == PollKind::Beginning).reach(counts);
-        if replied < needed { Err(RequestError::Unavailable { replied, needed, region: None }) } else { Ok(()) }
+        let tally = self.watched.quorum(cluster, self.kind == PollKind::Beginning);
+        let (replied, needed) = tally.reach(&counts);
+        if replied < needed { Err(cluster.unavailable(self.watched.partition, &tally, counts)) } else { Ok(()) }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::NodeId;
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::{Changes, ShownRow};
 use shoal_storage::invariants::Violation;
@@ -41,19 +41,20 @@ impl ChangeReading {
     }
 
     /// Continues without `node`. Fails if a key cannot be read any more.
-    pub(super) fn lose(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
+    pub(super) fn lose(&mut self, cx: &mut OpContext<'_>, partition: Partition, node: NodeId) -> Step {
         for read in self.open.values_mut() {
             read.lose(cx, node);
             if read.tally.verdict() == QuorumVerdict::Impossible {
-                return Step::Respond(Err(unavailable(&read.tally)));
+                return Step::Respond(Err(unavailable(cx, partition, &read.tally)));
             }
         }
         Step::Pending
     }
 
     /// Fails if reads have begun, and none has ended.
-    pub(super) fn check_progress(&self) -> Result<(), RequestError> {
-        self.open.values().next().filter(|_| self.rows.is_empty()).map_or(Ok(()), |read| Err(unavailable(&read.tally)))
+    pub(super) fn check_progress(&self, cx: &OpContext<'_>, partition: Partition) -> Result<(), RequestError> {
+        let stuck = self.open.values().next().filter(|_| self.rows.is_empty());
+        stuck.map_or(Ok(()), |read| Err(unavailable(cx, partition, &read.tally)))
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -142,7 +143,8 @@ impl ChangePoll {
             reading.rows.push(row);
         } else {
             // A replica has shown bytes that are no object.
-            return Step::Respond(Err(unavailable(&self.watched.quorum(cx.cluster, false))));
+            let tally = self.watched.quorum(cx.cluster, false);
+            return Step::Respond(Err(unavailable(cx, self.watched.partition, &tally)));
         }
         self.read(cx)
     }
@@ -161,8 +163,8 @@ impl ChangePoll {
     }
 }
 
-fn unavailable(tally: &Tally) -> RequestError {
-    RequestError::Unavailable { replied: tally.responses_count(), needed: tally.needed(), region: None }
+fn unavailable(cx: &OpContext<'_>, partition: Partition, tally: &Tally) -> RequestError {
+    cx.cluster.unavailable(partition, tally, |node| tally.counted().contains(node))
 }
 
 /// Memory of a reported change without its names, if three replicas report it.
