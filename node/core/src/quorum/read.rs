@@ -324,7 +324,9 @@ impl Read {
             _ if self.is_blocking() => self.decide_blocking(cx),
             QuorumVerdict::Pending => Step::Pending,
             QuorumVerdict::Impossible => self.fail(cx),
-            QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice() => self.read_whole(cx),
+            QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice(cx.cluster) => {
+                self.read_whole(cx)
+            }
             QuorumVerdict::Reached if !self.covers_min_ctx() => {
                 // Any of the other replicas may have what the client has seen.
                 while self.send_to_next(cx) {}

@@ -1,5 +1,6 @@
 //! Levels and relays. Nodes 1 to 3 are in eu, 4 to 6 in us, and 7 to 9 in ap.
 
+use shoal_protocol::object::Footprint;
 use shoal_protocol::peer::{ApplyCause, RelayedAck};
 use shoal_protocol::region::Level;
 
@@ -157,4 +158,18 @@ fn scans_and_watches_name_the_region_that_lacks_its_quorum() {
     scene.down(3);
     scene.watch(None);
     assert_eq!(scene.response, Some(Err(lacks("eu", 1))));
+}
+
+#[test]
+fn the_read_before_a_write_takes_whole_objects_if_only_another_region_could_bind_it() {
+    for (ahead, reads_again) in [(2, false), (4, true)] {
+        let mut scene = world();
+        let DataRequest::Get(get) = read_at(Level::Global) else { unreachable!() };
+        let footprint = Footprint::of(&Operation::MapRemove { field: "f".into() }).unwrap();
+        scene.start(DataRequest::GetPart(Box::new(get), footprint));
+        for node in [1, 2, 4, 5] {
+            scene.respond(node, scene.state(&if node == ahead { put(1) } else { Object::default() }));
+        }
+        assert_eq!((scene.response.is_none(), scene.requests.len() > 4), (reads_again, reads_again));
+    }
 }

@@ -1,6 +1,6 @@
 //! Partial reads: before a write, replicas show only their excerpts for its footprint.
 //!
-//! Shape: one excerpt must subsume all others. Its replica can then bind the write, and none would refuse it for stale
+//! Shape: one excerpt from the own set must subsume all others. Its replica can then bind the write, and none would refuse it for stale
 //! content. Otherwise the read starts again with whole objects, and repairs them.
 //! Source: docs/design/requests.md#partial-reads. Invariant: no excerpt is used for read repair, or taken for an object.
 
@@ -23,10 +23,16 @@ impl Read {
     }
 
     /// Returns whether the excerpts of a quorum can be the response.
-    pub(super) fn excerpts_suffice(&self) -> bool {
+    pub(super) fn excerpts_suffice(&self, cluster: ClusterView<'_>) -> bool {
         let agree = match &self.merged {
             Merged::Same(_) => true,
-            Merged::Joined(_, known) => known.iter().any(|(_, one)| known.iter().all(|(_, other)| one.subsumes(other))),
+            Merged::Joined(_, known) => {
+                let binders = self.scope.own_owners(cluster, self.partition);
+                let mut own = known
+                    .iter()
+                    .filter(|(digest, _)| binders.iter().any(|node| self.replies.get(node) == Some(digest)));
+                own.any(|(_, one)| known.iter().all(|(_, other)| one.subsumes(other)))
+            }
         };
         agree && self.covers_min_ctx()
     }
