@@ -74,8 +74,8 @@ pub(crate) struct Write {
     /// The owners that this node asks itself.
     primaries: Vec<NodeId>,
     relays: Relays,
-    /// The acks to pass on, if this node is the relay.
-    relayed_acks: Vec<RelayedAck>,
+    /// The acks to pass on, if this node is the relay and still has the view of the sender.
+    relayed_acks: Option<Vec<RelayedAck>>,
     /// Primaries that get the delta once it is validated.
     others: SortedSet<NodeId>,
     fallbacks: Fallbacks,
@@ -160,8 +160,11 @@ impl Write {
             cluster.alive.contains(node) || (mode == QuorumMode::Sloppy && relays.reaches(cluster, *node))
         };
         let (replied, needed) = tally.reach(is_reachable);
-        if usize::from(replied) + fallbacks.left() < usize::from(needed) && scope != Scope::Relay {
-            return Err(cluster.unavailable(partition, &tally, is_reachable));
+        if replied < needed && scope != Scope::Relay {
+            let (far_replied, far_needed) = tally.reach(|node| is_reachable(node) || primaries.contains(node));
+            if far_replied < far_needed || fallbacks.left() < usize::from(needed - replied) {
+                return Err(cluster.unavailable(partition, &tally, is_reachable));
+            }
         }
 
         Ok(Self {
@@ -169,7 +172,7 @@ impl Write {
             others: primaries.iter().copied().collect(),
             primaries,
             relays,
-            relayed_acks: Vec::new(),
+            relayed_acks: None,
             fallbacks,
             hedge_at: None,
             place,
@@ -204,6 +207,8 @@ impl Write {
             return;
         }
 
+        // The sender of a relay would count acks from behind a fence under its older view.
+        self.relayed_acks = None;
         if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.w, |numbers| numbers.w) {
             self.tally.add_quorums(tally);
         }
@@ -393,12 +398,8 @@ impl Write {
 
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
     fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
-        if self.scope == Scope::Relay {
-            self.relayed_acks.push(RelayedAck {
-                node: from,
-                kept_for: self.fallbacks.primary_of(from),
-                applied: applied.clone(),
-            });
+        if let Some(acks) = &mut self.relayed_acks {
+            acks.push(RelayedAck { node: from, kept_for: self.fallbacks.primary_of(from), applied: applied.clone() });
         }
         self.tally.count_response(self.fallbacks.note_stored(from).unwrap_or(from));
         self.acks.take(from, applied);

@@ -173,3 +173,26 @@ fn the_read_before_a_write_takes_whole_objects_if_only_another_region_could_bind
         assert_eq!((scene.response.is_none(), scene.requests.len() > 4), (reads_again, reads_again));
     }
 }
+
+#[test]
+fn fallbacks_at_home_do_not_admit_a_sloppy_write_that_needs_a_lost_region() {
+    let mut scene = world_of(11);
+    for node in 7..=9 {
+        scene.down(node);
+    }
+    let (level, quorum) = (Some(Level::Each), Some(QuorumMode::Sloppy));
+    scene.start(DataRequest::Write(client::Write { level, quorum, ..bound(put(1).encode()) }));
+    assert_eq!((scene.requests.len(), scene.response), (0, Some(Err(lacks("ap", 0)))));
+}
+
+#[test]
+fn a_relay_whose_view_has_changed_passes_no_acks_on() {
+    let mut scene = world();
+    let (delta, cause, quorum) = (put(1).encode(), ApplyCause::Write, QuorumMode::Strict);
+    let call = scene.call(ReplicaRequest::Relay { place: place(), delta, cause, w: None, quorum });
+    scene.run(|c, cluster, out| c.start_relay(ClusterView { view: ViewId(1), ..cluster }, 0, call, out));
+    scene.respond(1, applied());
+    scene.respond(2, applied());
+    let refusal = said(&PeerResponse::Refused(Refusal::UnknownView));
+    assert!(scene.trace.ends_with(&format!("response {refusal}\n")), "{}", scene.trace);
+}

@@ -109,12 +109,12 @@ impl Write {
         let info = Scope::Relay.keyspace(cluster, place.keyspace)?;
         let wanted = validate::Wanted { w, quorum: Some(quorum), scope: Scope::Relay };
         let payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
-        Ok(Self { cause, ..Self::new(cluster, info, place, wanted, payload)? })
+        Ok(Self { cause, relayed_acks: Some(Vec::new()), ..Self::new(cluster, info, place, wanted, payload)? })
     }
 
     /// Returns the response to the `Relay` request that this write serves.
     pub(crate) fn relay_response(&mut self) -> PeerResponse {
-        PeerResponse::Relayed(std::mem::take(&mut self.relayed_acks))
+        self.relayed_acks.take().map_or(PeerResponse::Refused(Refusal::UnknownView), PeerResponse::Relayed)
     }
 
     /// Returns whether `node` was asked to relay the write, and has not responded.
