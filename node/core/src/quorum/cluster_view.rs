@@ -12,7 +12,7 @@ use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
 use shoal_protocol::index::{Index, IndexStage};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
-use shoal_protocol::time::{Calendar, Now, WallTime};
+use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
 use shoal_storage::rules::Rule;
 
 use super::tally::QuorumVerdict;
@@ -132,6 +132,11 @@ impl ClusterView<'_> {
     pub(crate) fn crossing(&self, node: NodeId) -> Duration {
         let distance = self.far.get(&node).filter(|_| self.rings.region_of(node) != self.region);
         distance.map_or(Duration::ZERO, |distance| distance.round_trip() * 5 / 4)
+    }
+
+    /// Returns when the farthest of these nodes can respond to a request that is sent now.
+    pub(crate) fn after_crossing(&self, nodes: impl Iterator<Item = NodeId>) -> Instant {
+        self.now.instant + nodes.map(|node| self.crossing(node)).max().unwrap_or_default()
     }
 
     /// Moves the proposers in the area's first region to the front.

@@ -231,6 +231,8 @@ impl Read {
         for node in std::mem::take(&mut self.behind) {
             self.send_request(cx, node);
         }
+        // A further replica of a set that has its quorum would not help.
+        self.candidates.sort_by_key(|node| !self.tally.awaits(*node));
         if self.send_to_next(cx) {
             tracing::debug!(partition = ?self.partition, "a replica is slow; hedging the read");
             cx.noted.hedges += 1;
@@ -436,8 +438,7 @@ impl Read {
     /// Sets the time at which one more replica is asked.
     fn await_hedge(&self, cx: &mut OpContext<'_>) {
         let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
-        let crossing = self.waiting.keys().map(|node| cx.cluster.crossing(*node)).max().unwrap_or_default();
-        cx.wake_at(cx.cluster.now.instant + crossing + delay.unwrap_or(cx.hedge.delay()));
+        cx.wake_at(cx.cluster.after_crossing(self.waiting.keys().copied()) + delay.unwrap_or(cx.hedge.delay()));
     }
 
     fn send_if_alive(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> bool {

@@ -168,7 +168,8 @@ fn the_read_before_a_write_takes_whole_objects_if_only_another_region_could_bind
         let footprint = Footprint::of(&Operation::MapRemove { field: "f".into() }).unwrap();
         scene.start(DataRequest::GetPart(Box::new(get), footprint));
         for node in [1, 2, 4, 5] {
-            scene.respond(node, scene.state(&if node == ahead { put(1) } else { Object::default() }));
+            let context = if node == ahead { put(1).context().clone() } else { Context::default() };
+            scene.respond(node, scene.state(&Object::of_context(context)));
         }
         assert_eq!((scene.response.is_none(), scene.requests.len() > 4), (reads_again, reads_again));
     }
@@ -195,4 +196,15 @@ fn a_relay_whose_view_has_changed_passes_no_acks_on() {
     scene.respond(2, applied());
     let refusal = said(&PeerResponse::Refused(Refusal::UnknownView));
     assert!(scene.trace.ends_with(&format!("response {refusal}\n")), "{}", scene.trace);
+}
+
+#[test]
+fn a_read_is_hedged_in_the_region_that_is_slow() {
+    let mut scene = world();
+    scene.start(read_at(Level::Global));
+    for node in [1, 2, 4] {
+        scene.respond(node, scene.state(&put(1)));
+    }
+    scene.wait(200);
+    assert_eq!(["eu", "us", "ap"].map(|region| asked(&scene, region).len()), [2, 3, 0]);
 }

@@ -158,7 +158,8 @@ impl Write {
                 QuorumVerdict::Pending => is_slow,
             };
             // While an area changes, the own sets of two layouts can be in different regions.
-            if !is_needed || self.acks.has(primary) || cx.cluster.rings.region_of(primary) != region {
+            let can_help = || self.tally.awaits(primary) && cx.cluster.rings.region_of(primary) == region;
+            if !is_needed || self.acks.has(primary) || !can_help() {
                 continue;
             }
 

@@ -79,7 +79,7 @@ impl Write {
             }
         }
         if self.fallbacks.left() > 0 {
-            let at = cx.cluster.now.instant + cx.hedge.delay();
+            let at = cx.cluster.after_crossing(self.waiting.iter().copied()) + cx.hedge.delay();
             self.hedge_at = Some(at);
             cx.wake_at(at);
         }

@@ -78,7 +78,8 @@ impl Validators {
             self.at = Some(self.candidates.remove(0)).filter(|node| cluster.alive.contains(node));
         }
         // This node's own replica has no time limit: it cannot die alone, only be as slow as its disk.
-        self.until = self.at.filter(|node| *node != cluster.me).map(|_| cluster.now.instant + VALIDATE_TIMEOUT);
+        let other = self.at.filter(|node| *node != cluster.me);
+        self.until = other.map(|node| cluster.now.instant + cluster.crossing(node) + VALIDATE_TIMEOUT);
         self.at
     }
 
