@@ -276,14 +276,15 @@ impl<'a> Applier<'a> {
 
         let mut stages = BTreeMap::<u32, Vec<(usize, ImportStep<'_>)>>::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
-            match self.values.record_steps(&open.line.record, there(at), conflict, open.line.counters) {
+            let mut steps = self.values.record_steps(&open.line.record, there(at), conflict, open.line.counters);
+            if self.values == ValuesAs::Siblings {
+                let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());
+                let has_edits = |path: &[String]| read.is_some_and(|read| read.has_edits(path));
+                steps = steps.and_then(|steps| siblings::beside(steps, there(at), has_edits));
+            }
+            match steps {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
-                Ok(mut steps) => {
-                    if self.values == ValuesAs::Siblings {
-                        let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());
-                        steps =
-                            siblings::beside(steps, there(at), |path| read.is_some_and(|read| read.has_edits(path)));
-                    }
+                Ok(steps) => {
                     for step in steps.into_iter().filter(|step| !(step.is_hidden && open.omits_hidden)) {
                         stages.entry(step.stage).or_default().push((at, step));
                     }

@@ -9,15 +9,18 @@ use std::rc::Rc;
 
 use shoal_protocol::object::{Operation, Path, View};
 
-use super::{ImportStep, is_base, values_in};
+use super::{ImportStep, as_base_of, is_base, values_in};
 use crate::bulk::import::merged::types_of;
 
 /// Changes `steps` so that the values in `there` stay, and are not added again. `has_edits` gets the path of a field.
+///
+/// # Errors
+/// A number would become the base of a counter that shows by itself, or an array that of such a set.
 pub(in crate::bulk::import) fn beside<'a>(
     steps: Vec<ImportStep<'a>>,
     there: &View,
     has_edits: impl Fn(&[String]) -> bool,
-) -> Vec<ImportStep<'a>> {
+) -> Result<Vec<ImportStep<'a>>, String> {
     let (mut all, mut rewritten) = (Vec::new(), BTreeSet::new());
     for mut step in steps {
         step.stage += REPLACEMENT_STAGE + 1;
@@ -31,24 +34,41 @@ pub(in crate::bulk::import) fn beside<'a>(
             continue;
         }
 
-        // A replacement would also remove a counter or a set that shows by itself.
-        let can_replace = !views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_)));
         let path: Path = step.path.iter().map(|field| (*field).to_owned()).collect();
-        let meets_edits = can_replace && !path.is_empty() && has_edits(&path) && is_base(value);
-        if let Some((last, others)) = present.split_last()
-            && meets_edits
-            && rewritten.insert(path)
-        {
-            let here = |operation| ImportStep::new(Rc::clone(&step.path), operation);
-            all.extend(others.iter().map(|other| here(Operation::AddSibling { value: other.clone() })));
-            all.push(ImportStep { stage: REPLACEMENT_STAGE, ..here(Operation::Replace { value: last.clone() }) });
+        let (value, is_hidden) = (value.clone(), step.is_hidden);
+        let mut replaces = false;
+        if !path.is_empty() && has_edits(&path) && is_base(&value) {
+            if views.iter().any(|view| as_base_of(&value, view).is_some()) {
+                let field = path.join(".");
+                return Err(format!(
+                    "error[type_conflict]: the counter or set in `{field}` would change the imported value"
+                ));
+            }
+
+            // A replacement would also remove a counter or a set that shows by itself. A reset removes one kind of edits and its bases.
+            let (copies, removal) = if views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_))) {
+                (present, Some(if value.integer().is_some() { Operation::CounterReset } else { Operation::SetClear }))
+            } else if let Some((last, others)) = present.split_last() {
+                (others, Some(Operation::Replace { value: last.clone() }))
+            } else {
+                (present, None)
+            };
+            replaces = removal.is_none();
+            if rewritten.insert(path) {
+                let here = |stage: u32, operation: Operation| ImportStep {
+                    stage,
+                    is_hidden,
+                    ..ImportStep::new(Rc::clone(&step.path), operation)
+                };
+                all.extend(copies.iter().map(|copy| here(0, Operation::AddSibling { value: copy.clone() })));
+                all.extend(removal.map(|removal| here(REPLACEMENT_STAGE, removal)));
+            }
         }
 
-        let (value, replaces) = (value.clone(), meets_edits && present.is_empty());
         step.innermost = if replaces { Operation::Replace { value } } else { Operation::AddSibling { value } };
         all.push(step);
     }
-    all
+    Ok(all)
 }
 
 fn views_at<'a>(there: &'a View, path: &[&str]) -> Option<&'a [View]> {

@@ -244,6 +244,38 @@ fn the_edits_of_a_field_do_not_apply_to_an_imported_sibling() {
 }
 
 #[test]
+fn an_imported_sibling_takes_no_edits_in_a_field_that_also_shows_a_counter_or_a_set() {
+    let dev = Dev::start_one();
+    let register = |values: Value| {
+        let values: Value = values.as_array().unwrap().iter().map(|one| json!({ "json": one })).collect();
+        json!({ "type": "register", "values": values })
+    };
+    let fields = |elements: Value, numbers: Value, sum: i64, arrays: Value| {
+        json!({
+            "n": [{ "type": "set", "value": { "json": elements } }, register(numbers)],
+            "tags": [{ "type": "counter", "value": sum }, register(arrays)],
+        })
+    };
+    let import = |fields: Value| {
+        let record = json!({ "collection": "c", "key": "k", "type": "map", "value": fields });
+        dev.place.run_with(&["import", "app", "--as-siblings"], record.to_string().as_bytes())
+    };
+    let shown = || serde_json::from_str::<Value>(&dev.run(&["export", "app"]).ok()).unwrap();
+    import(fields(json!([1]), json!([10, "x"]), 3, json!(["x", ["a", "b"]]))).ok();
+    dev.run(&["patch", "app/c/k", "--add", "n=-3", "--set-remove", "tags=a"]).ok();
+
+    let wanted = fields(json!([1, 2]), json!([7, "x", 20]), 4, json!(["x", ["b"], ["a"]]));
+    for _ in 0..2 {
+        import(fields(json!([2]), json!([20]), 1, json!([["a"]]))).ok();
+        assert_eq!(shown()["value"], wanted);
+    }
+
+    let refused = import(fields(json!([2]), json!([20]), 1, json!([50])));
+    assert!(refused.err.contains("in `tags` would change the imported value"), "{refused:?}");
+    assert_eq!(shown()["value"], wanted);
+}
+
+#[test]
 fn an_import_that_waits_for_one_ack_needs_one_replica() {
     let mut servers = Servers::start_with(3, &[]);
     servers.until_held_by(&[0, 1, 2]);
