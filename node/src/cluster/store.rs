@@ -10,12 +10,13 @@ use shoal_server::StartError;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellPlace;
 use shoal_storage::engine::cells::{directory, directory_name};
+use shoal_storage::engine::damage;
 use shoal_storage::engine::inspect::{FileSize, IdentityReport, Inspection, StoppedStore, Verification, cell_place};
 use shoal_storage::engine::wal::{SegmentInfo, SegmentState};
 use shoal_storage::engine::{META_FILE, OpenError, WalMode, set_aside};
 
 use crate::terminal::failure::{DAMAGED, DATA_DIR, Failure};
-use crate::terminal::output::{Output, plural, plural_as};
+use crate::terminal::output::{Output, note, plural, plural_as};
 use crate::terminal::progress;
 
 /// Inspect the data directory of a stopped node.
@@ -46,6 +47,7 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
     if !data_dir.is_dir() {
         return Err(Failure::file(data_dir, &std::io::ErrorKind::NotFound.into()));
     }
+    report_panics_as_damage(data_dir.clone());
     let home = DirectoryDisk::open(data_dir).map_err(refused)?;
     let stores = || disks(&home, data_dir).map_err(refused);
     match &command {
@@ -62,6 +64,22 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
             if out.is_json() { out.document(&json!({ "directory": directory })) } else { out.line(directory) }
         }
     }
+}
+
+/// Silences the panics of redb on damaged pages, which the store returns as errors. One that would abort ends the command.
+fn report_panics_as_damage(data_dir: PathBuf) {
+    let earlier_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if !damage::is_guarded() {
+            earlier_hook(panic);
+        } else if damage::note_panic().is_some() {
+            note(Failure::new(
+                DAMAGED,
+                format!("a file in {} is damaged; the output is incomplete", data_dir.display()),
+            ));
+            std::process::exit(1);
+        }
+    }));
 }
 
 /// Sets the files of all stores aside, and returns the name of their directory.

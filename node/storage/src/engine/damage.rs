@@ -80,6 +80,12 @@ pub fn closed_stores<D: Disk>(
     Ok(closed)
 }
 
+/// Returns whether a panic of this thread would now be caught, and returned as an error of the store.
+#[must_use]
+pub fn is_guarded() -> bool {
+    HAS_PANICKED.get().is_some()
+}
+
 /// Counts a panic of this thread. Call it from the panic hook. After `Some`, create the file's `marker` and exit.
 #[must_use]
 pub fn note_panic() -> Option<Abort> {

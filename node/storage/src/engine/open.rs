@@ -440,9 +440,8 @@ fn is_damage(error: &io::Error) -> bool {
 
 pub(super) fn in_file<T>(file: &str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
     guarded(work).map_err(|failure| match failure {
-        StoreFailure::Damaged { reason }
-        | StoreFailure::Panicked { reason }
-        | StoreFailure::Unusable { reason, .. } => damaged(file, &reason),
+        StoreFailure::Damaged { reason } | StoreFailure::Unusable { reason, .. } => damaged(file, &reason),
+        StoreFailure::Panicked { reason } => damaged(file, &format!("a page cannot be decoded ({reason})")),
         StoreFailure::Full | StoreFailure::Io { .. } => OpenError::Disk(failure),
     })
 }

@@ -176,6 +176,22 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
 }
 
 #[test]
+fn an_export_of_pages_on_which_redb_panics_prints_only_an_error() {
+    let (_, place, _ports) = Dev::start_one().interrupt();
+    let data = place.path("shoal-dev/n1");
+    let mut bytes = fs::read(data.join("rows.redb")).unwrap();
+    // After the header, the first byte of a page tells a leaf from a branch.
+    for page in bytes.chunks_mut(4_096).skip(1).filter(|page| matches!(page[0], 1 | 2)) {
+        page[0] = 7;
+    }
+    fs::write(data.join("rows.redb"), bytes).unwrap();
+
+    let done = place.run(&["store", "export", data.to_str().unwrap(), "app"]);
+    done.fails("data_dir", 1);
+    assert!(done.err.starts_with("error[") && done.err.contains("`rows.redb` is damaged: a page"), "{done:?}");
+}
+
+#[test]
 fn a_single_node_with_a_damaged_file_ends_with_that_file_and_the_command() {
     let (place, ports) = (Place::new(), Ports::reserve());
     let (data, listen) = (place.path("data"), format!("127.0.0.1:{}", ports.base));
