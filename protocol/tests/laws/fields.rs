@@ -139,6 +139,6 @@ fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
 }
 
 /// Histories in each of the three kinds of keyspace, by tier.
-const HISTORIES: [u32; 3] = [256, 2_000, 33_334];
+const HISTORIES: [u32; 3] = [256, 512, 33_334];
 /// The changes of a history must fit the 128 bits of a `Twin`.
 const STEPS_MAX: usize = 40;

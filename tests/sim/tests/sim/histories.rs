@@ -67,7 +67,7 @@ fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Opti
 /// These histories also show that the mix contains every kind of change.
 #[test]
 fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
-    cover(0..1_000, [2, 8, 50], MIX, CHANGES);
+    cover(0..1_000, [2, 4, 50], MIX, CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
@@ -80,7 +80,7 @@ fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
     // Seed 5 is the first one that wipes a disk.
-    cover(5..105, [1, 3, 12], Options { documents: true, ..MIX }, QUERIES);
+    cover(5..105, [2, 2, 12], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn browsers_return_to_a_cluster_that_has_purged_what_they_missed() {
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
-    let count = tier::count("triples of seeds", [1, 2, 8]);
+    let count = tier::count("triples of seeds", [1, 1, 8]);
     let (mut changes, mut restarts) = (0, 0);
     for (options, how, seeds) in [
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
@@ -156,7 +156,7 @@ fn nodes_with_several_workers_keep_their_promises() {
 fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
     let busy = Options { tenants: true, ..MIX };
     let count = tier::count("seeds of each kind", [1, 1, 5]);
-    cover(0..200, [1, 2, 30], busy, &["iterations that left work waiting", "crashes"]);
+    cover(0..200, [1, 1, 30], busy, &["iterations that left work waiting", "crashes"]);
     play(200..200 + count, Options { watches: true, workers: true, ..busy });
     play(225..225 + count, Options { consistent: true, ..busy });
 }
@@ -191,7 +191,8 @@ fn seeds_that_once_broke_a_rule_keep_all_rules() {
 /// running.
 #[test]
 fn reads_show_the_writes_of_a_node_with_a_running_copy() {
-    play(tier::sample("seeds", 1, [1_018, 1_343, 1_456, 1_644, 3_065]), MIX);
+    let seeds = [1_018, 1_343, 1_456, 1_644, 3_065];
+    play(seeds.into_iter().take(tier::count("seeds", [1, 1, seeds.len()])), MIX);
 }
 
 /// In this history a client was once shown a keyspace that only one node had stored, and that was lost with

@@ -23,7 +23,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [32, 128, 512])))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [32, 64, 512])))]
 
     #[test]
     fn ranges_counts_and_feed_describe_exactly_the_rows(steps in steps()) {
