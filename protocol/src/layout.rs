@@ -58,8 +58,8 @@ impl NodeRole {
 
     /// Returns the order in which roles win in a join: by revision, then leaving over active, then weight and
     /// zone.
-    fn rank(&self) -> (u32, NodeState, u32, &str, &str) {
-        (self.revision, self.state, self.weight, &self.zone, &self.region)
+    fn rank(&self) -> (u32, NodeState, u32, &str) {
+        (self.revision, self.state, self.weight, &self.zone)
     }
 }
 
@@ -163,9 +163,12 @@ impl Intent {
         let mut joined = self.clone();
         for (node, role) in &other.nodes {
             let known = joined.nodes.entry(*node).or_insert_with(|| role.clone());
+            // The region is joined by itself, or a concurrent change of the role could take a new name away.
+            let region = std::cmp::max(&known.region, &role.region).clone();
             if known.rank() < role.rank() {
                 *known = role.clone();
             }
+            known.region = region;
         }
         for (number, record) in &other.areas {
             if joined.areas.get(number) < Some(record) {
@@ -281,7 +284,7 @@ impl Layout {
     #[must_use]
     pub fn is_within(&self, other: &Self) -> bool {
         let has_role = |(node, role): (_, &NodeRole)| {
-            other.intent.nodes.get(node).is_some_and(|known| role.rank() <= known.rank())
+            other.intent.nodes.get(node).is_some_and(|known| role.rank() <= known.rank() && role.region <= known.region)
         };
         let has_store = |(node, store)| other.stores.get(node) >= Some(store);
         let has_area = |(number, record)| other.intent.areas.get(number) >= Some(record);
@@ -364,6 +367,16 @@ mod tests {
     #[test]
     fn the_id_is_the_same_on_every_machine() {
         assert_eq!(layout(["a", "b"], 7).id().to_string(), "d35a2697a346fc44");
+    }
+
+    #[test]
+    fn a_node_keeps_a_region_that_was_named_while_its_weight_changed() {
+        let role = NodeRole { revision: 1, ..NodeRole::active("a") };
+        let [named, heavier] = [NodeRole { region: "eu".into(), ..role.clone() }, NodeRole { weight: 200, ..role }]
+            .map(|role| Layout::new(Intent::of([(NodeId(1), role)].into()), BTreeMap::new()));
+        let both = named.join(&heavier);
+        assert_eq!((both.region_of(NodeId(1)), both.intent().nodes[&NodeId(1)].weight), (Some("eu"), 200));
+        assert!(both == heavier.join(&named) && named.is_within(&both) && !named.is_within(&heavier));
     }
 
     #[test]

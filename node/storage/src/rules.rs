@@ -249,6 +249,8 @@ pub enum Rule {
     RegionConfirmsAlone,
     /// Only members of that region count for this majority.
     OwnRegionConfirms,
+    /// A member stays in the region in which it has joined, whatever its setting says later.
+    RegionIsFixed,
     /// A node that drains or leaves passes its hints only to nodes of their area.
     HintsStayInArea,
 }
@@ -287,7 +289,7 @@ impl Rule {
     ];
 
     /// The rules of regions.
-    pub const REGIONS: [Self; 20] = [
+    pub const REGIONS: [Self; 21] = [
         Self::OwnSetCounts,
         Self::LayoutsWithoutOwnRegionCount,
         Self::OutsidersUseFirstRegion,
@@ -307,6 +309,7 @@ impl Rule {
         Self::SettlesAcrossRegions,
         Self::RegionConfirmsAlone,
         Self::OwnRegionConfirms,
+        Self::RegionIsFixed,
         Self::HintsStayInArea,
     ];
 

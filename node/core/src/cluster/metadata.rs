@@ -52,6 +52,7 @@ use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
+use shoal_storage::rules::Rule;
 
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use checkpoint::MetadataBlob;
@@ -241,7 +242,8 @@ impl ClusterMetadata {
     /// Returns this node's region; empty if it has none. Its setting counts only until it has a role.
     #[must_use]
     pub fn region(&self) -> &str {
-        self.target().and_then(|target| target.region_of(self.node)).unwrap_or(&self.joining.role.region)
+        let placed = self.target().and_then(|target| target.region_of(self.node));
+        placed.filter(|_| !Rule::RegionIsFixed.is_broken()).unwrap_or(&self.joining.role.region)
     }
 
     /// Returns the newest known store of this node, or `None` if that is not the store of this process.

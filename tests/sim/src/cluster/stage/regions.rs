@@ -94,6 +94,12 @@ impl Stage {
         }
     }
 
+    /// Starts a node with another setting `region`.
+    pub fn boot_in(&mut self, node: usize, region: &str) {
+        self.0.world.set_region(node, region);
+        self.act(Act::Boot(node));
+    }
+
     /// Writes a key through a node.
     ///
     /// # Errors

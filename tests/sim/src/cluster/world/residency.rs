@@ -26,6 +26,11 @@ impl Residency {
 }
 
 impl World {
+    /// Changes the setting `region` for a node's next start. The machine stays where it is.
+    pub fn set_region(&mut self, node: usize, region: &str) {
+        self.hosts[node].config.region = region.into();
+    }
+
     pub(in crate::cluster) fn follow_residency(&mut self, keyspace: KeyspaceId, area: Area, marker: &'static str) {
         self.residency = Some(Residency { keyspace, area, marker });
     }

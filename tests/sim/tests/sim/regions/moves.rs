@@ -2,6 +2,7 @@
 
 use shoal_core::gc::GcConfig;
 use shoal_protocol::cluster::LayoutChange;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
 use shoal_protocol::region::{Area, Level};
 use shoal_sim::cluster::faults::{Act, Talk};
@@ -90,5 +91,17 @@ fn a_region_that_missed_a_delete_brings_nothing_back() {
         stage.act(Act::Hear(1));
         stage.purge(1);
         !stage.finds(1, shop, 0, Level::Local).unwrap()
+    });
+}
+
+#[test]
+fn a_changed_setting_does_not_bring_a_node_into_a_confined_area() {
+    needs(Rule::RegionIsFixed, || {
+        let mut stage = Stage::in_regions(&[("eu", 1), ("us", 1)]);
+        let shop = stage.create_in("shop", USUAL, Area { is_confined: true, ..Area::new("shop", ["eu"]) });
+        stage.act(Act::Crash(1));
+        stage.boot_in(1, "eu");
+        stage.pause(20);
+        matches!(stage.finds(1, shop, 0, Level::Local), Err(RequestError::WrongRegion { .. }))
     });
 }
