@@ -108,7 +108,7 @@ impl RebalancingView<'_> {
     }
 
     /// Returns whether this node no longer owns a partition. Partitions of hints are never given away, and
-    /// no partition is while the target layout has no members.
+    /// neither is one whose area has no members in the target layout.
     pub(super) fn is_given_away(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
         let me = self.me;
@@ -117,7 +117,7 @@ impl RebalancingView<'_> {
         } else {
             rings.is_owner(me, partition)
         };
-        let is_held = is_owner || rings.target().layout().members().is_empty();
+        let is_held = is_owner || rings.target().preference(partition).primaries.is_empty();
         !is_hint_partition(partition) && !is_held
     }
 

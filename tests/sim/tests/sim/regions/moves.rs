@@ -105,3 +105,20 @@ fn a_changed_setting_does_not_bring_a_node_into_a_confined_area() {
         matches!(stage.finds(1, shop, 0, Level::Local), Err(RequestError::WrongRegion { .. }))
     });
 }
+
+#[test]
+fn a_region_that_returns_after_it_was_given_up_keeps_the_only_copy() {
+    let mut stage = Stage::in_regions(&[("eu", 2), ("ap", 1)]);
+    let shop = stage.create_in("shop", USUAL, Area::new("shop", ["ap"]));
+    stage.write_at(2, shop, 0, Level::Local).unwrap();
+    stage.cut_off("ap");
+    stage.pause(60);
+    stage.change_layout(0, LayoutChange::RemoveRegion { region: "ap".into(), accept_data_loss: true }).unwrap();
+    stage.pause(10);
+    stage.reconnect("ap");
+    stage.pause(60);
+
+    stage.change_layout(0, LayoutChange::SetArea(Area::new("shop", ["eu"]))).unwrap();
+    stage.pause(120);
+    assert_eq!(stage.finds(0, shop, 0, Level::Local), Ok(true));
+}
