@@ -124,7 +124,7 @@ enum Command {
     /// Choose the nodes that hold data: join, leave or remove nodes, and follow the rebalancing.
     #[command(subcommand)]
     Cluster(cluster::layout::Command),
-    /// Show the lag between regions, wait until writes have crossed, or remove a region.
+    /// Show the lag between regions, wait until writes have crossed, or add or remove a region.
     #[command(subcommand)]
     Region(cluster::region::RegionCommand),
     /// List or change the regions that several keyspaces share.

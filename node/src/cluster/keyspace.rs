@@ -190,14 +190,19 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::List => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
         Command::Set(SetArgs { name, quorum, ttl, level, placement }) => {
-            let area = placement.own_area(&client, name.as_str()).await?;
             let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0), level };
-            let mut info = client.set_keyspace(name.as_str(), change).await?;
-            if let Some(area) = area {
+            if let Some(area) = placement.own_area(&client, name.as_str()).await? {
+                // The regions are part of the layout, so a command that changed both could fail halfway.
+                if change != KeyspaceChange::default() {
+                    return Err(Failure::usage(
+                        "--regions and --confined need a command of their own; nothing was changed",
+                    ));
+                }
                 placement.apply(&client, area).await?;
-                info = client.show_keyspace(name.as_str()).await?;
+                vec![client.show_keyspace(name.as_str()).await?]
+            } else {
+                vec![client.set_keyspace(name.as_str(), change).await?]
             }
-            vec![info]
         }
         Command::Drop { name, yes } => return drop_keyspace(&client, name.as_str(), yes, out).await,
     };

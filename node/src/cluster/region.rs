@@ -31,6 +31,14 @@ pub(crate) enum RegionCommand {
         #[arg(long, value_name = "SECONDS", value_parser = seconds)]
         within: Option<Duration>,
     },
+    /// Store all keyspaces that were created without --regions in a further region. Start its nodes first.
+    Add {
+        /// The region.
+        #[arg(value_parser = name)]
+        region: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Take a region out of all keyspaces, and let its nodes leave.
     Remove {
         /// The region.
@@ -89,6 +97,13 @@ pub(crate) async fn region(command: RegionCommand, connect: &Connect, out: &mut 
             sync(&client, from, within).await?;
             return if out.is_json() { out.document(&json!({ "synced": true })) } else { out.line("synced") };
         }
+        RegionCommand::Add { region, wait } => {
+            let mut area = find_area(&client, Area::DEFAULT).await?;
+            if !area.lists(&region) {
+                area.regions.push(region);
+            }
+            (LayoutChange::SetArea(area), wait)
+        }
         RegionCommand::Remove { region, accept_data_loss, wait } => {
             for member in client.status().await?.members.iter().filter(|member| member.endpoint.region == region) {
                 layout::until_down(&client, member.endpoint.node).await?;
@@ -103,10 +118,7 @@ pub(crate) async fn region(command: RegionCommand, connect: &Connect, out: &mut 
 pub(crate) async fn area(command: AreaCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     if let AreaCommand::Set { area, settings } = command {
-        let known = client.layouts().await?.areas.into_iter().find(|known| known.name == area);
-        let hint = if area == Area::DEFAULT { NAME_FIRST } else { "`shoal keyspace create --regions` creates one" };
-        let known = known.ok_or_else(|| Failure::new(NOT_FOUND, format!("area `{area}` not found")).hint(hint))?;
-        settings.apply(&client, known).await?;
+        settings.apply(&client, find_area(&client, &area).await?).await?;
     }
 
     let mut rows = vec![["AREA", "REGIONS", "KEYSPACES"].map(str::to_owned).to_vec()];
@@ -132,7 +144,13 @@ impl AreaChange {
         let area = client.show_keyspace(keyspace).await?.area;
         let area =
             area.ok_or_else(|| Failure::usage(format!("`{keyspace}` is in no named region")).hint(NAME_FIRST))?;
-        if area.name == Area::DEFAULT || keyspaces_in(client, &area).await?.len() > 1 {
+        if area.name == Area::DEFAULT {
+            return Err(Failure::usage(format!(
+                "`{keyspace}` was created without --regions, so it has the default ones"
+            ))
+            .hint("`shoal region add NAME` extends all such keyspaces; `shoal area set default` makes other changes"));
+        }
+        if keyspaces_in(client, &area).await?.len() > 1 {
             let name = &area.name;
             return Err(Failure::usage(format!("`{keyspace}` shares its regions with all keyspaces of area `{name}`"))
                 .hint(format_args!("`shoal area set {name}` changes them together; `shoal area list` names them")));
@@ -147,6 +165,18 @@ impl AreaChange {
         area.is_confined = self.confined.unwrap_or(area.is_confined);
         layout::apply(client, LayoutChange::SetArea(area), self.wait).await.map(drop)
     }
+}
+
+async fn find_area(client: &Client, name: &str) -> Result<Area, Failure> {
+    let known = client.layouts().await?.areas.into_iter().find(|known| known.name == name);
+    known.ok_or_else(|| {
+        if name == Area::DEFAULT {
+            Failure::new(NOT_FOUND, "the first nodes have no region").hint(NAME_FIRST)
+        } else {
+            Failure::new(NOT_FOUND, format!("area `{name}` not found"))
+                .hint("`shoal keyspace create --regions` creates one")
+        }
+    })
 }
 
 async fn keyspaces_in(client: &Client, area: &Area) -> Result<Vec<String>, Failure> {

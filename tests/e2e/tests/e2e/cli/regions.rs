@@ -55,6 +55,12 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     assert_eq!(json!([copy["regions"], copy["confined"], copy["level"]]), json!([["eu"], true, "each"]));
 
     run("keyspace set app --regions us").fails("usage", 2);
+    run("keyspace set copy --regions us --level local").fails("usage", 2);
+    run("region add mars").fails("bad_request", 2);
+    run("area set default --regions eu,us").ok();
+    run("region add ap --wait").ok();
+    let app: Value = serde_json::from_str(&run("keyspace show app --json").ok()).unwrap();
+    assert_eq!(app["regions"], json!(["eu", "us", "ap"]));
     run("region remove eu").fails("layout_refused", 5);
     run("keyspace set copy --regions us --wait").ok();
     assert_eq!(run("get copy/users/ada --via-region us").ok(), "1\n");
