@@ -116,7 +116,8 @@ mod tests {
 
         let mut effects = Vec::new();
         let mut cx = rig.node.begin_step(now(), &mut effects);
-        rig.node.refill(&mut cx, &[usual.partition(CLASS), consistent.partition(CLASS)].into());
+        let spread = rig.node.class_of(consistent.keyspace).unwrap();
+        rig.node.refill(&mut cx, &[usual.partition(CLASS), consistent.partition(spread)].into());
         rig.node.route(cx);
         rig.perform(effects);
 
@@ -124,7 +125,7 @@ mod tests {
         assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1)));
         assert_eq!(rig.node.naming_loss(get(&usual)), get(&usual));
 
-        let (partition, keyspace) = (consistent.partition(CLASS), consistent.keyspace);
+        let (partition, keyspace) = (consistent.partition(spread), consistent.keyspace);
         let scan = PeerScan {
             partition,
             keyspace,

@@ -411,7 +411,11 @@ impl Drop for Stage {
 /// The settings of a keyspace with three replicas and majorities.
 pub const USUAL: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
 /// The same for a consistent keyspace.
-pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::Consistent, ..USUAL };
+pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec {
+    kind: KeyspaceKind::Consistent,
+    class: ReplicationClass { is_spread: true, ..USUAL.class },
+    ..USUAL
+};
 /// The deadline of a request that is sent once.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Limit on the attempts of each step of a visit.

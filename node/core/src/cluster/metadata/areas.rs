@@ -56,8 +56,8 @@ impl MetadataState {
         hlc: Hlc,
     ) -> Result<AreaClaim, RequestError> {
         let intent = self.intent();
-        // Without regions, a class of its own would only cost partitions.
-        spec.class.is_spread = spec.kind.has_votes() && (wanted.is_some() || intent.areas.contains_key(&0));
+        // Also without regions, because a class never changes, and the cluster may get some.
+        spec.class.is_spread = spec.kind.has_votes();
         spec.class.area = 0;
         let Some(wanted) = wanted else { return Ok(AreaClaim::Default) };
         let name = &wanted.name;
@@ -93,7 +93,7 @@ impl MetadataState {
     pub(super) fn settle_claim(&mut self, info: &KeyspaceInfo, claim: &AreaClaim) -> Result<bool, RequestError> {
         let (intent, number) = (self.intent(), info.spec.class.area);
         let is_valid = match claim {
-            AreaClaim::Default => !is_tied(&info.spec) || intent.regions_of(0).len() == 1,
+            AreaClaim::Default => true,
             AreaClaim::Shared(generation) => {
                 self.areas().get(&number).is_some_and(|known| known.generation == *generation)
             }
@@ -122,13 +122,6 @@ impl MetadataState {
             return Err(bad(if area.name == Area::DEFAULT { UNNAMED.into() } else { unknown }));
         };
         check_regions(&area, &self.intent())?;
-        let tied = self.keyspaces.records.values().find(|one| area_of(one) == number && is_tied(&one.created_as));
-        if let Some(KeyspaceRecord { name, .. }) = tied.filter(|_| area.regions.len() > 1) {
-            return Err(refused(format!(
-                "the consistent keyspace `{name}` was created before regions were named, and cannot span several; \
-                 back it up, drop it and restore it first"
-            )));
-        }
         Ok(Intent { areas: BTreeMap::from([(number, known.changed_to(area))]), ..Intent::default() })
     }
 
@@ -220,11 +213,6 @@ fn check_regions(area: &Area, intent: &Intent) -> Result<(), RequestError> {
 
 const fn area_of(record: &KeyspaceRecord) -> u8 {
     record.created_as.class.area
-}
-
-/// Returns whether a keyspace is tied to one region: it votes, but has the class of keyspaces that merge.
-const fn is_tied(spec: &KeyspaceSpec) -> bool {
-    spec.kind.has_votes() && !spec.class.is_spread
 }
 
 const fn bad(reason: String) -> RequestError {

@@ -2,11 +2,12 @@
 
 use shoal_core::gc::GcConfig;
 use shoal_protocol::cluster::LayoutChange;
+use shoal_protocol::conditional::Change;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
 use shoal_protocol::region::{Area, Level};
 use shoal_sim::cluster::faults::{Act, Talk};
-use shoal_sim::cluster::stage::{Stage, USUAL};
+use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_storage::rules::Rule;
 
 use super::needs;
@@ -121,4 +122,24 @@ fn a_region_that_returns_after_it_was_given_up_keeps_the_only_copy() {
     stage.change_layout(0, LayoutChange::SetArea(Area::new("shop", ["eu"]))).unwrap();
     stage.pause(120);
     assert_eq!(stage.finds(0, shop, 0, Level::Local), Ok(true));
+}
+
+#[test]
+fn a_cluster_without_regions_gets_a_second_one_and_keeps_its_consistent_keys() {
+    let mut stage = Stage::in_regions_with(&[("", 3), ("", 1)], |scenario| scenario.newcomers = 1);
+    let (shop, stock) = (stage.create_as("shop", USUAL), stage.create_as("stock", CONSISTENT));
+    let add = || Change::Add { by: 1, least: None, most: None };
+    stage.write_at(0, shop, 0, Level::Local).unwrap();
+    stage.decide(0, stock, 0, add()).unwrap().unwrap();
+
+    stage.change_layout(0, LayoutChange::NameRegion("eu".into())).unwrap();
+    stage.boot_in(3, "us");
+    stage.rest();
+    stage.change_layout(0, LayoutChange::SetArea(Area::new(Area::DEFAULT, ["eu", "us"]))).unwrap();
+    stage.rest();
+    assert_eq!(stage.decide(3, stock, 0, add()).unwrap().unwrap().number, Some(2));
+    for node in 0..3 {
+        stage.act(Act::Crash(node));
+    }
+    assert_eq!(stage.finds(3, shop, 0, Level::Local), Ok(true));
 }
