@@ -96,6 +96,9 @@ impl Area {
 }
 
 /// Asks the nodes to prove that all earlier writes have reached the other regions.
+///
+/// Walks compare only owners. So first ask without a sync, until one response shows that no node of `from` has hints. Then
+/// repeat one sync, until one response shows that each of these nodes has an `unsynced_count` of 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionSync {
     /// A random number. A node counts only walks that began after it first saw this number.
@@ -130,6 +133,8 @@ pub struct RegionLink {
     pub compared_s: Option<u64>,
     /// Walks that the request's `RegionSync` still waits for; 0 without one.
     pub unsynced_count: u64,
+    /// Whether the node may have undelivered hints, whose writes no walk finds.
+    pub has_hints: bool,
 }
 
 /// Checks the name of a region or an area.

@@ -142,7 +142,7 @@ impl Client {
     }
 
     /// Returns each node's round trips and lag to the other regions. A node that cannot be reached is listed without links.
-    /// To wait until all earlier writes have crossed, repeat the call with one `sync` until every `unsynced_count` is 0.
+    /// [`RegionSync`] says how to wait until all earlier writes have crossed.
     ///
     /// # Errors
     /// `forbidden` without `read:*`, or with `sync` without `admin:*`; or no node responded.

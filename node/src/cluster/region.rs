@@ -1,6 +1,6 @@
 //! `shoal region` and `shoal area`: the lag between regions, and changes to where data is stored.
 //!
-//! Source: docs/regions.md. Invariant: `sync` succeeds only if all members confirm it in one response.
+//! Source: docs/regions.md. Invariant: `sync` succeeds only if all members whose writes count confirm it in one response.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use crate::terminal::progress::span;
 pub(crate) enum RegionCommand {
     /// Print the regions, and the round trip and the lag from each to each other one.
     Status,
-    /// Wait until all earlier writes have reached all regions of their keyspaces, except undelivered hints. All nodes must run.
+    /// Wait until all earlier writes have reached all regions of their keyspaces. It also waits for nodes that are down.
     Sync {
         /// Wait only for the writes that this region has.
         #[arg(long, value_name = "REGION", value_parser = name)]
@@ -190,8 +190,11 @@ async fn status(client: &Client, out: &mut Output) -> Result<(), Failure> {
 async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -> Result<(), Failure> {
     let request = RegionSync { id: getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?, from };
     let (began, mut note_after) = (Instant::now(), NOTE_PERIOD);
+    // A walk that begins before the hints are delivered can miss their writes.
+    let mut step = SyncStep::Hints;
     loop {
-        let look = async || Ok((client.regions(Some(request.clone())).await?, client.layouts().await?));
+        let sent = (step == SyncStep::Walks).then_some(&request);
+        let look = async || Ok((client.regions(sent.cloned()).await?, client.layouts().await?));
         let (mut views, layouts) = patiently(look).await?;
         views.retain(|view| {
             layouts.nodes.iter().any(|one| one.node == view.node && one.role.is_some() && !one.has_left)
@@ -200,7 +203,13 @@ async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -
             return Err(Failure::new(NOT_FOUND, format!("no node is in region `{from}`")));
         }
 
-        let Some(awaited) = awaited(&views) else { return Ok(()) };
+        let Some(awaited) = awaited(&views, request.from.as_deref(), step) else {
+            if step == SyncStep::Walks {
+                return Ok(());
+            }
+            step = SyncStep::Walks;
+            continue;
+        };
         if within.is_some_and(|within| began.elapsed() >= within) {
             return Err(Failure::new(INCOMPLETE, format!("not synced: still waiting for {awaited}")));
         } else if began.elapsed() >= note_after {
@@ -211,16 +220,34 @@ async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -
     }
 }
 
-fn awaited(views: &[RegionView]) -> Option<String> {
-    let Some(reports) = views.iter().map(|view| view.links.as_ref()).collect::<Option<Vec<_>>>() else {
-        let silent: Vec<_> = views.iter().filter(|view| view.links.is_none()).map(|view| view.name.as_str()).collect();
-        return Some(format!("a response of {}", silent.join(", ")));
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncStep {
+    Hints,
+    Walks,
+}
+
+/// Describes what a step still waits for. Nodes outside of `from` count only as the peers of walks.
+fn awaited(views: &[RegionView], from: Option<&str>, step: SyncStep) -> Option<String> {
+    let sources: Vec<_> = views.iter().filter(|view| from.is_none_or(|from| view.region == from)).collect();
+    let mut links = sources.iter().flat_map(|view| view.links.iter().flatten());
+    let work = match step {
+        SyncStep::Hints => links.any(|link| link.has_hints).then(|| "the delivery of hints".to_owned()),
+        SyncStep::Walks => {
+            let count: u64 = links.map(|link| link.unsynced_count).sum();
+            (count > 0).then(|| plural(count, "anti-entropy exchange"))
+        }
     };
-    if reports.is_empty() {
-        return Some("a layout".to_owned());
+
+    let silent: Vec<_> = views.iter().filter(|view| view.links.is_none()).map(|view| view.name.as_str()).collect();
+    if sources.is_empty() {
+        Some("a layout".to_owned())
+    } else if sources.iter().any(|view| view.links.is_none()) {
+        Some(format!("a response of {}", silent.join(", ")))
+    } else if silent.is_empty() {
+        work
+    } else {
+        work.map(|work| format!("{work}; no response of {}", silent.join(", ")))
     }
-    let count: u64 = reports.into_iter().flatten().map(|link| link.unsynced_count).sum();
-    (count > 0).then(|| plural(count, "anti-entropy exchange"))
 }
 
 /// Parses the name of a region or an area.
@@ -240,3 +267,25 @@ pub(super) fn zone_text(region: &str, zone: &str) -> String {
 const NAME_FIRST: &str = "`shoal region name NAME` names the region of the present nodes";
 /// Each check asks all nodes.
 const SYNC_POLL_EVERY: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::NodeId;
+    use shoal_protocol::region::RegionLink;
+
+    use super::*;
+
+    #[test]
+    fn a_sync_waits_for_the_responses_hints_and_walks_of_its_sources_only() {
+        let view =
+            |region: &str, links| RegionView { node: NodeId(1), name: region.into(), region: region.into(), links };
+        let waits = |link: RegionLink, from: Option<&str>| {
+            let views = [view("eu", Some(vec![link])), view("us", None)];
+            [SyncStep::Hints, SyncStep::Walks].map(|step| awaited(&views, from, step).is_some())
+        };
+        assert_eq!(waits(RegionLink::default(), None), [true, true]);
+        assert_eq!(waits(RegionLink::default(), Some("eu")), [false, false]);
+        assert_eq!(waits(RegionLink { has_hints: true, ..RegionLink::default() }, Some("eu")), [true, false]);
+        assert_eq!(waits(RegionLink { unsynced_count: 1, ..RegionLink::default() }, Some("eu")), [false, true]);
+    }
+}

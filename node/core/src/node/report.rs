@@ -171,6 +171,7 @@ impl Node {
             budget: &self.budget,
             repair: &self.repairs.anti_entropy,
             handoff: &self.repairs.handoff,
+            is_searching_hints: self.repairs.handoff_calls.is_searching(),
             quotas: &self.cluster.quotas,
             unconfirmed_notices_count: self.unconfirmed_notices_count(),
             tombstone_gc: self.gc_report(now),

@@ -25,6 +25,7 @@ impl<T: Copy> ReportView<'_, T> {
                 lag_ms: compared.map(|_| now.since(oldest).as_millis() as u64),
                 compared_s: compared.map(|age| age.as_secs()),
                 unsynced_count: sync.map_or(0, |id| self.repair.unsynced_count(id, region) as u64),
+                has_hints: self.is_searching_hints || !self.handoff.has_no_hints(),
             }
         };
         self.other_regions().into_iter().map(link).collect()

@@ -79,6 +79,8 @@ pub(crate) struct ReportView<'a, T> {
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,
     pub(crate) handoff: &'a Handoff,
+    /// Whether a store may have hints that `handoff` does not know yet.
+    pub(crate) is_searching_hints: bool,
     pub(crate) quotas: &'a crate::cluster::quotas::Quotas,
     /// Notices of pending handoffs that other nodes have not confirmed.
     pub(crate) unconfirmed_notices_count: usize,

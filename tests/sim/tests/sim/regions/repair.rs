@@ -1,7 +1,9 @@
 //! The lag of a region, and `region sync`.
 
-use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, KeyspaceSpec, QuorumMode};
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::region::{Area, Level, RegionLink, RegionSync};
+use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
 
 fn sync_from(region: &str) -> ClientRequest {
@@ -33,4 +35,25 @@ fn a_region_that_is_cut_off_lags_and_is_not_synced_until_all_its_holders_have_th
         link_of_eu(&mut stage).unsynced_count == 0
     }));
     assert_eq!((stage.copies_count(shop, 1), link_of_eu(&mut stage).lag_ms), (3, Some(0)));
+}
+
+#[test]
+fn a_fallback_reports_its_hints_until_their_owner_has_them() {
+    let has_hints = |stage: &mut Stage| {
+        let response = stage.response_to(3, &ClientRequest::Cluster(ClusterRequest::Regions(None)));
+        let Ok(ClientResponse::Regions(views)) = response else { panic!("no report") };
+        views.into_iter().filter_map(|view| view.links).flatten().any(|link| link.has_hints)
+    };
+    let mut stage = Stage::in_regions(&[("eu", 3), ("us", 1)]);
+    let spec = KeyspaceSpec { class: ReplicationClass::new(2, 0, 0), ..USUAL }.with_quorum(QuorumMode::Sloppy);
+    let shop = stage.create_in("shop", spec, Area::new("shop", ["eu", "us"]));
+    let owners = stage.owners_in("eu", shop, 0);
+    stage.act(Act::Crash(owners[1]));
+    stage.pause(20);
+    stage.write_at(owners[0], shop, 0, Level::Local).unwrap();
+    assert!(has_hints(&mut stage));
+
+    stage.act(Act::Boot(owners[1]));
+    stage.pause(60);
+    assert!(!has_hints(&mut stage));
 }
