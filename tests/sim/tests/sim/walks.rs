@@ -336,6 +336,20 @@ fn a_row_enters_a_region_once_after_a_split_and_when_the_region_is_new() {
 }
 
 #[test]
+fn a_row_enters_a_wiped_region_once() {
+    let [alone, of_three] = [1, 3].map(|size| {
+        let mut replicas = after_split(size, &[90, 0]);
+        for side in &mut replicas.sides {
+            side.repair.note_replaced((size..2 * size).map(|index| NodeId(index as u64)));
+        }
+        replicas.run();
+        assert!((size..2 * size).all(|side| held_count(&replicas, side, 90) == 90));
+        replicas.far_bytes
+    });
+    assert!(of_three < alone * 3 / 2, "{of_three} bytes, and one copy has {alone}");
+}
+
+#[test]
 fn a_region_does_not_wait_for_a_gateway_that_cannot_serve() {
     let mut replicas = after_split(2, &[9, 0]);
     replicas.sides[2].conduct.is_catching_up = true;

@@ -133,7 +133,9 @@ impl Exchange {
             }
             let (partition, roots) = differing.pop_front()?;
             let is_fetch = self.plan.is_far && roots[0].is_behind;
+            // A neighbor may have become the gateway since the cut.
             if states.busy.contains(&partition)
+                || is_fetch && !states.fetching.contains(&partition)
                 || self.outdated.contains(&partition) && (is_fetch || self.recut.insert(partition))
             {
                 self.plan.todo.push(partition);

@@ -1,7 +1,7 @@
 //! Gateways: one holder fetches what its region lacks of a partition, and its neighbors get it from there.
 //!
 //! Shape: a node is *behind* in a partition that is new to it, or whose holders in some region were all unreachable. Its roots
-//! say so, and far peers then send it nothing. The *gateway* is the region's first holder that is reachable and not catching up.
+//! say so, and far peers then send it nothing. The *gateway* is the region's first reachable holder, a complete one if possible.
 //! It is behind until it has pulled from those regions. A neighbor is behind until it has then walked with the gateway.
 //! Invariants: this only orders walks, and no proof rests on it. No wait goes on for a node that keeps failing.
 
@@ -102,13 +102,10 @@ impl Repair {
     }
 
     fn gateway(&self, partition: Partition) -> NodeId {
-        let serves =
-            |node: &NodeId| (*node == self.me || self.alive.contains(node)) && !self.heals.replaced.contains(node);
-        self.regions
-            .map
-            .holders_of(partition)
-            .find(|node| !self.regions.map.is_far(*node) && serves(node))
-            .unwrap_or(self.me)
+        let neighbors = self.regions.map.holders_of(partition).filter(|node| !self.regions.map.is_far(*node));
+        let reachable = neighbors.filter(|node| *node == self.me || self.alive.contains(node));
+        // If all are catching up, they show each other what they have.
+        reachable.min_by_key(|node| self.heals.replaced.contains(node)).unwrap_or(self.me)
     }
 }
 
