@@ -43,7 +43,8 @@ impl Pace {
         }
         let least = self.least[0].min(self.least[1]);
         let is_slow = after > least.max(DELAY_MIN) * 2;
-        self.window = if is_slow { (self.window / 2).max(1) } else { (self.window + 1).min(WINDOW_MAX) };
+        let window_max = WINDOW_MAX * (1 + least.div_duration_f32(TRIP_PER_WINDOW) as usize).min(WINDOWS_MAX);
+        self.window = if is_slow { (self.window / 2).max(1) } else { (self.window + 1).min(window_max) };
         self.responses_count = 0;
     }
 }
@@ -52,6 +53,10 @@ impl Pace {
 const WINDOW_BEGIN: usize = 8;
 /// Enough for the receiver to sync many objects together.
 const WINDOW_MAX: usize = 64;
+/// Each such time in the shortest delay allows another `WINDOW_MAX`. The replicas of a consistent keyspace can be far apart.
+const TRIP_PER_WINDOW: Duration = Duration::from_millis(50);
+/// So many windows hold a whole page.
+const WINDOWS_MAX: usize = 4;
 /// Responses in a span. The shortest delay is dropped after one or two spans, because a disk may become slower
 /// for good.
 const SPAN: usize = 2_000;
@@ -85,6 +90,13 @@ mod tests {
         // A peer that is busy with a few objects gets a small window.
         run(&mut pace, ms, ms, 4_000);
         assert!((1..=8).contains(&pace.window()), "{}", pace.window());
+    }
+
+    #[test]
+    fn a_far_peer_gets_a_larger_window() {
+        let mut pace = Pace::default();
+        run(&mut pace, Duration::ZERO, Duration::from_millis(220), 40_000);
+        assert_eq!(pace.window(), WINDOWS_MAX * WINDOW_MAX);
     }
 
     #[test]

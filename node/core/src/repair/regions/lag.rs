@@ -95,6 +95,7 @@ impl Repair {
     pub(super) fn plan_backlog(&mut self, partition: Partition, region: &str) {
         if let Some(&peer) = self.reachable_in(partition, region).first() {
             self.schedule.suspect(self.now, peer, [partition]);
+            self.schedule.plan_by(self.now + BACKLOG_WITHIN, peer, partition);
         }
     }
 
@@ -149,6 +150,8 @@ impl Repair {
     }
 }
 
+/// Longest rest before the walk for a backlog. A far exchange is long because of its round trips, not because of its work.
+const BACKLOG_WITHIN: Duration = Duration::from_secs(5);
 /// Most syncs that are remembered. An older one begins again.
 const SYNCS_MAX: usize = 64;
 /// Delay of the next walk for a backlog or a sync, after one that has proved nothing. Guess: cuts stay cheap.
