@@ -155,7 +155,7 @@ impl Node {
                     && self.gatherings.admit_status(now.instant, client.account.tenant()) =>
             {
                 let topic = Topic::Status(Box::new(self.status_for(now.instant, &client.rights)));
-                let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
+                let deadline = client.deadline.min(now.instant + self.status_timeout());
                 self.gather(now, GatherRequest { tag, deadline, topic, reservation: None }, out);
             }
             ClusterRequest::Status => {
@@ -195,6 +195,13 @@ impl Node {
                 respond(tag, routes.map(ClientResponse::Routes), out);
             }
         }
+    }
+
+    /// Returns twice the time that members have to confirm a status.
+    fn status_timeout(&self) -> Duration {
+        let peers = &self.cluster.peers;
+        let longest = peers.alive.iter().filter_map(|node| peers.gossip.round_trip(*node)).max();
+        STATUS_DEADLINE + longest.unwrap_or_default() * 4
     }
 
     /// Checks that a client may read a key, and reserves memory for what its replicas show.
@@ -260,7 +267,7 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
 
 /// Most nodes that a `wrong_region` error names. Guess: one of them can be reached.
 const REDIRECT_NODES_MAX: usize = 3;
-/// Members have half of this time to confirm a status. Guess: more than a round trip around the world.
+/// Members have half of this time to confirm a status, besides two round trips.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
 /// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.
 const STATUS_GATHERINGS_MAX: usize = 128;

@@ -57,3 +57,12 @@ fn a_fallback_reports_its_hints_until_their_owner_has_them() {
     stage.pause(60);
     assert!(!has_hints(&mut stage));
 }
+
+#[test]
+fn a_status_waits_for_a_member_behind_a_long_link() {
+    let mut stage = Stage::in_regions(&[("eu", 2), ("ap", 1)]);
+    // Round trips of 360 to 780 ms.
+    stage.act(Act::SlowNode(2, 700));
+    stage.pause(60);
+    assert!((0..10).all(|_| stage.status(0).members.iter().all(|member| member.linked)));
+}
