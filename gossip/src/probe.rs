@@ -41,7 +41,7 @@ pub(crate) struct Relay {
 /// The probe that an ack belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Acked {
-    /// A probe of this node, which succeeded. Holds its start if only the target was asked, so that the time
+    /// A probe of this node, which succeeded. Holds its start if the ack came directly, so that the time
     /// taken is a round trip.
     Own(Option<Instant>),
     /// A probe on behalf of another node.
@@ -155,7 +155,7 @@ impl Probes {
     pub(crate) fn ack(&mut self, from: NodeId, sequence: u32) -> Acked {
         let is_requested = |probe: &Probe| probe.target == from || probe.helpers.contains_key(&from);
         if let Some(probe) = self.own.get(&sequence).filter(|probe| is_requested(probe)) {
-            let begun = probe.indirect_at.map(|_| probe.begun);
+            let begun = (probe.target == from).then_some(probe.begun);
             self.own.remove(&sequence);
             return Acked::Own(begun);
         }
@@ -291,6 +291,14 @@ mod tests {
         probes.note_indirect(sequence, &[NodeId(2)]);
         assert!(matches!(probes.ack(NodeId(2), sequence), Acked::Own(None)));
         assert!(matches!(probes.ack(NodeId(1), sequence), Acked::Nothing));
+    }
+
+    #[test]
+    fn a_round_trip_beyond_the_probe_timeout_is_measured() {
+        let mut probes = Probes::new(0);
+        let sequence = probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
+        assert_eq!(probes.due_for_indirect(Instant(500_000)), [(sequence, NodeId(1))]);
+        assert!(matches!(probes.ack(NodeId(1), sequence), Acked::Own(Some(Instant(7)))));
     }
 
     #[test]
