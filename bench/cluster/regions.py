@@ -308,7 +308,7 @@ def simulated_histories(options):
     if options.simulator:
         print("the mutants were not run: they are tests of shoal-sim")
     else:
-        yield "whether a mutant survives", fails("cargo", "test", *cargo, "regions"), 0
+        yield "whether a mutant survives", fails("env", "TEST_TIER=release", "cargo", "test", *cargo, "--test", "sim", "--", "regions::", "a_relay_repairs"), 0
 
 
 def speed_without_regions(options):

@@ -81,7 +81,7 @@ pub struct Options {
     pub consistent: bool,
     /// Whether to play a history of documents and queries, which has the faults of `mix`, too.
     pub documents: bool,
-    /// Whether the nodes are in several regions. Their faults replace those of `mix`.
+    /// Whether the nodes are in several regions. Their faults replace those of `mix`, and the seed chooses the clients.
     pub regions: bool,
     /// A story to play instead of the random events.
     pub story: Option<&'static Story>,
@@ -116,6 +116,7 @@ pub struct Report {
 #[must_use]
 pub fn run(seed: u64, options: Options) -> Report {
     Rule::break_only(options.mutant.and_then(Mutant::rule));
+    let options = options.with_regional_clients(seed);
     let mut sim = Sim::new(seed, options);
     sim.play(options);
     sim.check_browsers();
@@ -211,15 +212,17 @@ impl Sim {
             }
         }
 
-        self.follow_area();
         if self.watches {
             self.begin_watches();
         }
-        let has_own_clients = options.documents || options.consistent || options.regions || options.story.is_some();
+        let has_own_clients = options.documents || options.consistent || options.story.is_some();
         if (options.mix || options.days) && !has_own_clients {
             self.begin_browsers(if options.days { Backdrop::Days } else { Backdrop::Mix });
+        } else if options.regions && !has_own_clients {
+            self.prepare_users();
         }
         self.storm();
+        self.begin_region_steps();
         for (at, act) in self.scenario.script.clone() {
             self.world.wake(at, Wake::Act(act));
         }
@@ -330,7 +333,8 @@ impl Sim {
                 world.wake(pause, Wake::Nemesis);
             }
             Outside::Wake(Wake::Act(act)) if self.is_stormy => world.act(act),
-            Outside::Wake(Wake::Nemesis | Wake::Act(_)) => {}
+            Outside::Wake(Wake::Regions(step)) if self.is_stormy => self.take_region_step(step),
+            Outside::Wake(Wake::Nemesis | Wake::Act(_) | Wake::Regions(_)) => {}
         }
     }
 }

@@ -56,7 +56,8 @@ struct Arguments {
     /// Let a client patch and query documents while indexes come and go. Includes `--mix`.
     #[arg(long, conflicts_with_all = ["consistent", "watches", "story", "steps"])]
     documents: bool,
-    /// Put the nodes into regions that are cut off, added, removed and wiped, and check the levels and residency.
+    /// Put the nodes into regions that are cut off, added, removed, wiped and lost. The seed chooses the clients, unless
+    /// `--consistent`, `--days` or `--documents` does.
     #[arg(long, conflicts_with_all = ["mix", "watches", "story", "steps"])]
     regions: bool,
     /// Let clients watch collections and keys.

@@ -20,6 +20,7 @@ use shoal_protocol::layout::NodeState;
 use shoal_protocol::object::{Object, Operation, Value};
 
 use super::Sim;
+use super::regions::RegionStep;
 use super::scenario::COLLECTION;
 use super::world::{ClientMessage, Outcome};
 
@@ -36,12 +37,14 @@ pub(super) struct Admin {
     pub(super) dropped: Vec<KeyspaceId>,
     /// Keys to which a value with an expiry may have been written.
     pub(super) expiring: Vec<Place>,
+    /// The changes of whole regions so far.
+    pub(super) region_steps: Vec<RegionStep>,
 }
 
 impl Admin {
     pub(super) fn new(index: usize) -> Self {
-        let (inbox, leaving, dropped, expiring) = Default::default();
-        Self { index, grant: None, next: 0, inbox, leaving, dropped, expiring }
+        let (inbox, leaving, dropped, expiring, region_steps) = Default::default();
+        Self { index, grant: None, next: 0, inbox, leaving, dropped, expiring, region_steps }
     }
 
     pub(super) fn on_response(&mut self, attempt: u64, outcome: Outcome) {
@@ -78,7 +81,11 @@ impl Sim {
     /// Tries once to create a keyspace, or to find that it exists.
     pub(super) fn make(&mut self, name: &KeyspaceName, spec: KeyspaceSpec) -> Option<KeyspaceInfo> {
         let node = self.world.dice.index(self.world.nodes());
-        let area = self.scenario.area.clone();
+        let mut area = self.scenario.area.clone();
+        if let Some(area) = area.as_mut().filter(|_| !self.history.spaces.is_empty()) {
+            // Further keyspaces share the area, whatever regions it has by now.
+            area.regions.clear();
+        }
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area });
         match self.request(node, create, Duration::from_secs(3)) {
             Some(Ok(ClientResponse::Keyspace(info))) => {

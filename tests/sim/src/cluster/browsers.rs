@@ -18,6 +18,7 @@ use std::time::Duration;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::object::{Limits, Object, View};
+use shoal_protocol::region::Level;
 
 use self::device::BrowserDevice;
 use self::ledger::{BrowserLedger, view};
@@ -120,7 +121,9 @@ impl Sim {
 
     fn make_browsers_keyspace(&mut self) -> Option<KeyspaceInfo> {
         let class = self.scenario.keyspaces[0].1.class;
-        let spec = KeyspaceSpec { class, layout: KeyspaceLayout::Collection, ..USUAL };
+        // The ledger allows the loss of no acknowledged write.
+        let level = if self.scenario.doomed_region().is_some() { Level::Global } else { Level::Local };
+        let spec = KeyspaceSpec { class, level, layout: KeyspaceLayout::Collection, ..USUAL };
         let name = KeyspaceName::new("browsers").expect("a name");
         (0..TRIES_MAX).find_map(|_| self.make(&name, spec))
     }
@@ -178,8 +181,10 @@ impl Sim {
             let mut stored = Vec::new();
             for key in 0..self.browsers.as_ref()?.ledger.keys_count() {
                 let place = self.browsers.as_ref()?.ledger.place(key).clone();
-                let r = Some(self.scenario.keyspaces[0].1.class.n);
-                let (_, got) = self.read_patiently(Get { place, r, min_ctx: None, level: None })?;
+                // A region can have fewer than N replicas.
+                let r = self.scenario.regions.is_empty().then_some(self.scenario.keyspaces[0].1.class.n);
+                let level = r.is_none().then_some(Level::Each);
+                let (_, got) = self.read_patiently(Get { place, r, min_ctx: None, level })?;
                 let object = Object::decode(&got.object).expect("nodes send canonical objects");
                 if !object.context().floor().is_none() {
                     self.world.count("browser keys with a floor");

@@ -13,6 +13,7 @@ use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
+use shoal_protocol::region::Level;
 use shoal_protocol::time::{Day, Instant, WallTime};
 
 use super::Sim;
@@ -38,7 +39,9 @@ impl Sim {
         if !self.scenario.duplicates.is_empty() {
             return;
         }
-        let spec = KeyspaceSpec { class: self.scenario.keyspaces[0].1.class, ..LWW };
+        let has_regions = !self.scenario.regions.is_empty();
+        let level = if has_regions { Level::Global } else { Level::Local };
+        let spec = KeyspaceSpec { class: self.scenario.keyspaces[0].1.class, level, ..LWW };
         let name = KeyspaceName::new("clocks").expect("a name");
         let Some(info) = (0..TRIES_MAX).find_map(|_| self.make(&name, spec)) else { return };
         let has_lasting = self.operate(&place(info.id, LASTING), put(LASTING), None) == Outcome::Acked;
@@ -47,7 +50,12 @@ impl Sim {
 
         let running = (0..self.world.nodes()).filter(|node| self.world.is_running(*node)).collect();
         let mut wrong: Vec<usize> = self.world.dice.shuffled(running);
-        wrong.truncate(self.world.dice.pick(&[1, wrong.len() / 2 + 1, wrong.len()]));
+        if has_regions && self.world.dice.percent(50) {
+            let region = self.world.dice.pick(&self.scenario.regions);
+            wrong.retain(|node| self.scenario.region_of(*node) == region);
+        } else {
+            wrong.truncate(self.world.dice.pick(&[1, wrong.len() / 2 + 1, wrong.len()]));
+        }
         let set = if may_lag && self.world.dice.percent(30) { Act::SetClockBack } else { Act::SetClock };
         for (error, restarts) in [(ERROR, true), (Duration::ZERO, self.world.dice.percent(50))] {
             for node in wrong.iter().filter(|_| restarts) {
@@ -76,6 +84,9 @@ impl Sim {
         let statuses = (0..self.world.nodes()).filter_map(|node| self.world.status(node));
         let mut days: Vec<Day> = statuses.map(|status| status.tombstone_gc.today).collect();
         for place in PUT_KEYS.map(|key| place(keyspace, key)) {
+            if !self.scenario.regions.is_empty() && self.await_equal(&place).is_none() {
+                return;
+            }
             let object = self.read(&place).map(|(observed, _)| observed.object).unwrap_or_default();
             days.extend(object.context().actors().map(|actor| actor.last_day()));
 

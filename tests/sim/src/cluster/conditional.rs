@@ -50,9 +50,6 @@ impl Sim {
         let mut leavers = self.scenario.leavers.clone();
         for _ in 0..STEPS_COUNT {
             self.let_call(&mut callers, self.world.now + STEP);
-            if self.scenario.region_event.is_some() && self.world.dice.percent(20) {
-                self.change_regions();
-            }
             if self.world.dice.percent(15) {
                 leavers.retain(|node| !self.let_any_leave(*node));
             }

@@ -34,7 +34,7 @@ impl Scenario {
         self.limits = Limits::default();
         self.rots = false;
         self.keyspaces.truncate(2);
-        for (at, _) in self.script.iter_mut() {
+        for at in self.planned_times() {
             *at *= 8;
         }
         self.faults.pause_ms = dice.pick(&[(200, 2_000), (2_000, 10_000), (5_000, 20_000)]);
@@ -62,8 +62,8 @@ impl Scenario {
     }
 
     /// Returns whether no disk loses data. Otherwise a write with one ack, or with the acks of fallbacks, can be lost.
-    const fn keeps_disks(&self) -> bool {
-        self.loser.is_none() && self.duplicates.is_empty()
+    fn keeps_disks(&self) -> bool {
+        self.loser.is_none() && self.duplicates.is_empty() && self.doomed_region().is_none()
     }
 }
 
@@ -76,7 +76,7 @@ impl Sim {
         let mut leavers = self.scenario.leavers.clone();
         while self.world.now < until {
             users.step(self);
-            if self.wrong_clocks.is_none() && self.scenario.regions.is_empty() && self.world.dice.percent(1) {
+            if self.wrong_clocks.is_none() && self.world.dice.percent(1) {
                 self.start_with_wrong_clocks(true, |sim| users.step(sim));
             }
             if !leavers.is_empty() && self.world.dice.percent(2) {
@@ -296,7 +296,11 @@ impl Cluster for Sim {
         let level = (w.is_some() && !self.scenario.regions.is_empty()).then_some(Level::Local);
         let operate = Operate { place: place.clone(), operation, context, w, quorum, level };
         let response = self.send_any(DataRequest::Operate(operate));
-        self.outcome(response)
+        match self.outcome(response) {
+            // One ack is the quorum of a small region, but reads elsewhere may miss the write.
+            Outcome::Acked if level.is_some() => Outcome::Weak,
+            outcome => outcome,
+        }
     }
 }
 

@@ -54,7 +54,7 @@ impl Scenario {
         }
 
         // Disks are lost, and nodes join, when there are documents and indexes.
-        for (at, _) in self.script.iter_mut() {
+        for at in self.planned_times() {
             *at += WORK / 4;
         }
         // A second process would take the place of an original that is cut off.

@@ -122,6 +122,7 @@ impl Sim {
 
     /// Removes every node that is to leave, and waits until the cluster allows it.
     pub(super) fn see_leavers_off(&mut self) -> bool {
+        self.give_up_lost_region();
         for node in self.scenario.leavers.clone() {
             let until = self.world.now + SERVE_MAX;
             while !self.let_any_leave(node) {
@@ -162,8 +163,8 @@ impl Sim {
                 && status.metrics.iter().any(|metric| *metric == ("layouts".to_owned(), 1))
         };
         let all_serve = |sim: &Self| {
-            let nodes = sim.world.nodes();
-            (0..nodes).all(|node| sim.world.status(node).is_some_and(|status| is_well(status, nodes)))
+            let nodes = sim.world.survivors();
+            nodes.iter().all(|node| sim.world.status(*node).is_some_and(|status| is_well(status, nodes.len())))
         };
 
         let until = self.world.now + SERVE_MAX;
@@ -215,8 +216,9 @@ impl Sim {
     /// disk.
     pub(super) fn read_patiently(&mut self, get: Get) -> Option<(Get, Got)> {
         let mut last: Option<Result<ClientResponse, RequestError>> = None;
+        let nodes = if self.scenario.is_confined() { self.world.owners(&get.place) } else { self.world.survivors() };
         for _ in 0..5 {
-            let node = self.world.dice.index(self.world.nodes());
+            let node = self.world.dice.pick(&nodes);
             last = self.request(node, ClientRequest::Data(DataRequest::Get(get.clone())), Duration::from_secs(3));
             if let Some(Ok(ClientResponse::Got(got))) = last {
                 return Some((get, got));

@@ -70,7 +70,7 @@ impl Sim {
             of_others.map(|(_, metric)| metric).sum::<u64>() == 0
         };
         let until = self.world.now + HANDOFF_MAX;
-        while !(0..self.world.nodes()).all(|node| self.world.status(node).is_some_and(is_through)) {
+        while !self.world.survivors().into_iter().all(|node| self.world.status(node).is_some_and(is_through)) {
             if self.world.now > until {
                 self.world.find("handoff", "nodes still have hints or pending handoffs, long after the faults stopped");
                 return false;

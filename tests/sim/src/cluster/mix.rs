@@ -41,7 +41,19 @@ impl Scenario {
             self.faults.kinds.push(FaultKind::Freeze);
         }
         self.lasting_fault &= !grows && !loses;
+        self.tighten_repair();
 
+        // Use another generator, so that seeds without duplicate nodes give the same histories as before.
+        let mut apart = Dice::new(!self.seed);
+        if loses {
+            self.empty_copies(&mut apart);
+            self.vary_wipes(&mut apart);
+        } else if !grows && apart.percent(70) {
+            self.run_twice(&mut apart);
+        }
+    }
+
+    pub(super) fn tighten_repair(&mut self) {
         // In some of the histories with sloppy keyspaces, the space for hints is full after a few writes.
         if self.seed % 6 == 3 {
             self.handoff =
@@ -51,15 +63,6 @@ impl Scenario {
         // Most walks take several pages and cuts, although there are few keys.
         if self.seed % 5 != 4 {
             (self.repair.cut_ranges_max, self.repair.page_bytes_max) = (3, 300);
-        }
-
-        // Use another generator, so that seeds without duplicate nodes give the same histories as before.
-        let mut apart = Dice::new(!self.seed);
-        if loses {
-            self.empty_copies(&mut apart);
-            self.vary_wipes(&mut apart);
-        } else if !grows && apart.percent(70) {
-            self.run_twice(&mut apart);
         }
     }
 

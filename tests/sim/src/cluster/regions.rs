@@ -1,154 +1,102 @@
 //! Histories with two or three regions.
 //!
-//! Shape: besides the faults of the seed, regions are cut off or lose power, a node joins or leaves, and a disk is lost.
-//! The keyspace changes its regions, or a whole region is removed or wiped.
-//! Rules: those of `ledger`, and of `world::residency`. Source: docs/design/regions.md#simulation.
+//! Shape: `plan` draws the cluster, its faults and the steps that change whole regions. The seed also chooses the clients:
+//! `users` of all levels, or those of consistent keys, days or documents.
+//! Rules: those of the clients' ledgers, and of `world::residency`. Source: docs/design/regions.md#simulation.
 
 mod ledger;
+mod plan;
 mod users;
 
 use std::time::Duration;
 
-use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, KeyspaceLayout};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest};
 use shoal_protocol::cluster::LayoutChange;
-use shoal_protocol::id::ReplicationClass;
-use shoal_protocol::object::Limits;
-use shoal_protocol::region::{Area, Level};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::region::Area;
 
-use super::dice::Dice;
-use super::faults::{Act, Talk};
-use super::scenario::{FaultKind, Scenario};
-use super::world::ClientMessage;
-use super::{Options, Sim};
+use super::Sim;
+use super::faults::Act;
+use super::world::{ANTI_ENTROPY_PERIOD, ClientMessage, Wake};
 
-/// What happens to whole regions in a history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RegionEvent {
-    /// The keyspace gets other regions, several times.
-    Moves,
-    /// This region is removed while its nodes run.
-    Removal(&'static str),
-    /// This region loses all its disks at once.
+/// A change of whole regions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegionStep {
+    /// The operator gives these regions to the area.
+    Move(Vec<&'static str>),
+    /// The operator removes a region while its nodes run.
+    Remove(&'static str),
+    /// The first nodes of a region lose all their disks at once, and start again.
     Wipe(&'static str),
+    /// The nodes of a region stop for ever.
+    Lose(&'static str),
+    /// The operator removes that region, and accepts the loss of data.
+    GiveUp(&'static str),
 }
 
-impl Scenario {
-    /// Puts the nodes into regions, and adds their faults.
-    pub(super) fn spread(&mut self, dice: &mut Dice, options: Options) {
-        // Their checkers expect that any read shows any write, and that one ack is less than a quorum.
-        let is_global = options.days || options.documents;
-        let sizes = dice.pick(if is_global { &SIZES[..4] } else { &SIZES[..] });
-        self.regions = NAMES.into_iter().zip(sizes).flat_map(|(name, size)| std::iter::repeat_n(name, *size)).collect();
-        (self.nodes, self.stores, self.limits) = (self.regions.len(), self.stores.min(2), Limits::default());
-        let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 0, 0), (3, 1, 3)]);
-        for (_, spec) in &mut self.keyspaces {
-            spec.class = ReplicationClass::new(n, r, w);
-            spec.level = if is_global { Level::Global } else { Level::Local };
+impl RegionStep {
+    /// Returns the region whose data this step destroys.
+    const fn victim(&self) -> Option<&'static str> {
+        match self {
+            Self::Wipe(region) | Self::Lose(region) => Some(*region),
+            Self::Move(_) | Self::Remove(_) | Self::GiveUp(_) => None,
         }
-        if !is_global {
-            self.keyspaces.truncate(1);
-            self.keyspaces[0].1.layout = KeyspaceLayout::Key;
-            self.draw_area(dice, options.consistent);
-        }
-
-        if !matches!(self.region_event, Some(RegionEvent::Wipe(_))) {
-            self.change_first_region(dice, sizes[0]);
-        }
-        if !self.faults.kinds.is_empty() && dice.percent(40) {
-            self.faults.kinds.push(FaultKind::Freeze);
-        }
-        // A second process would take the place of an original that is cut off.
-        for _ in 0..if self.duplicates.is_empty() { dice.between(1, 3) } else { 0 } {
-            self.add_outage(dice);
-        }
-    }
-
-    fn draw_area(&mut self, dice: &mut Dice, is_consistent: bool) {
-        let last = self.regions[self.nodes - 1];
-        // Empty disks are refilled only beside a majority, and lost votes need an operator.
-        let may_wipe = !is_consistent && 2 * self.nodes_in(last).len() < self.nodes;
-        let (event, count_min) = match dice.index(10) {
-            0..=3 => (Some(RegionEvent::Moves), 1),
-            4 => (Some(RegionEvent::Removal(last)), 2),
-            5 | 6 if may_wipe => (Some(RegionEvent::Wipe(last)), 2),
-            _ => (None, 1),
-        };
-        let area = Area::new("app", self.draw_regions(dice, count_min));
-        self.area = Some(Area { is_confined: !is_consistent && dice.percent(30), ..area });
-        self.region_event = event;
-    }
-
-    /// Returns some of the regions, in any order.
-    fn draw_regions(&self, dice: &mut Dice, count_min: usize) -> Vec<&'static str> {
-        let mut regions = dice.shuffled(NAMES.into_iter().filter(|name| self.regions.contains(name)).collect());
-        regions.truncate(count_min.max(dice.pick(&[1, 2, 3, 3])));
-        regions
-    }
-
-    /// Lets nodes join, leave and lose their disks. A region that loses a disk always has three members.
-    fn change_first_region(&mut self, dice: &mut Dice, size: usize) {
-        if size >= 3 && dice.percent(50) {
-            let node = dice.index(size);
-            self.lose_disks(dice, node);
-            self.vary_wipes(dice);
-        }
-        if dice.percent(25) {
-            self.newcomers = 1;
-            self.regions.push(NAMES[0]);
-            self.script.push((dice.millis((0, 6_000)), Act::Boot(self.nodes)));
-        }
-        if (size > 3 || (self.newcomers > 0 && self.loser.is_none())) && dice.percent(50) {
-            self.leavers.push(dice.index(size));
-        }
-    }
-
-    fn add_outage(&mut self, dice: &mut Dice) {
-        let regions = self.draw_regions(dice, 2);
-        let from = dice.millis((0, 10_000));
-        let until = from + dice.millis((500, 8_000));
-        let nodes = self.nodes_in(regions[0]).into_iter();
-        let acts: Vec<[Act; 2]> = match dice.index(5) {
-            0 => nodes.map(|node| [Act::Crash(node), Act::Boot(node)]).collect(),
-            1 => nodes.map(|node| [Act::Hush(node, Talk::FarCopies), Act::Hear(node)]).collect(),
-            kind => {
-                let links = self.links(regions[0], (kind == 2).then_some(regions[1]));
-                vec![[Act::Stop(links.clone()), Act::Free(links)]]
-            }
-        };
-        self.script.extend(acts.into_iter().flat_map(|[begin, end]| [(from, begin), (until, end)]));
     }
 }
 
 impl Sim {
-    /// Begins to check where the keyspace is stored, if it has an area of its own.
-    pub(super) fn follow_area(&mut self) {
+    /// Plans the steps, and begins to check where the first keyspace is stored.
+    pub(super) fn begin_region_steps(&mut self) {
         if let Some(area) = self.scenario.area.clone() {
             self.world.follow_residency(self.history.spaces[0].id, area, MARKER);
         }
+        for (at, step) in self.scenario.region_steps.clone() {
+            self.world.wake(at, Wake::Regions(step));
+        }
     }
 
-    /// Lets the event of the scenario happen. A wipe happens only once.
-    pub(super) fn change_regions(&mut self) {
-        let (Some(event), Some(area)) = (self.scenario.region_event, &self.scenario.area) else { return };
-        let change = match event {
-            RegionEvent::Moves => {
-                let regions = self.scenario.draw_regions(&mut self.world.dice, 1);
-                self.world.allow_residency(&regions);
+    pub(super) fn take_region_step(&mut self, step: RegionStep) {
+        self.world.trace_event(usize::MAX, "act", &[], || format!("{step:?}"));
+        if step.victim().is_some() && self.world.is_rebalancing() {
+            self.world.count("regions wiped or lost during a rebalancing");
+        }
+        self.admin.region_steps.push(step.clone());
+        match step {
+            RegionStep::Move(regions) => {
                 self.world.count("area changes asked for");
-                LayoutChange::SetArea(Area { is_confined: area.is_confined, ..Area::new(area.name.clone(), regions) })
+                self.world.allow_residency(&regions);
+                let is_confined = self.scenario.is_confined();
+                self.ask_for(LayoutChange::SetArea(Area { is_confined, ..Area::new(AREA, regions) }));
             }
-            RegionEvent::Removal(region) => {
-                // If the request is lost, the nodes leave one by one at the end.
-                let mut nodes = self.scenario.nodes_in(region);
-                nodes.retain(|node| !self.scenario.leavers.contains(node));
-                self.scenario.leavers.extend(nodes);
+            RegionStep::Remove(region) => {
                 self.world.count("region removals asked for");
-                LayoutChange::RemoveRegion { region: region.into(), accept_data_loss: false }
+                // If the request is lost, the nodes leave one by one at the end.
+                let nodes = self.scenario.nodes_in(region);
+                self.scenario.leavers.extend(nodes);
+                self.ask_for(removal(region, false));
             }
-            RegionEvent::Wipe(_) => return self.wipe_region(),
-        };
+            RegionStep::Wipe(region) => {
+                self.world.count("regions wiped");
+                for node in self.scenario.nodes_in(region).into_iter().filter(|node| *node < self.scenario.nodes) {
+                    self.world.act(Act::Wipe(node));
+                    self.world.act(Act::Boot(node));
+                }
+            }
+            RegionStep::Lose(region) => {
+                self.world.count("regions lost");
+                for node in self.scenario.nodes_in(region) {
+                    self.world.destroy(node);
+                }
+            }
+            RegionStep::GiveUp(region) => self.ask_for(removal(region, true)),
+        }
+    }
 
-        // Clients go on meanwhile, so nothing waits for the response.
+    /// Sends a change to any node. Clients go on meanwhile, so nothing waits for the response.
+    fn ask_for(&mut self, change: LayoutChange) {
         if let Some(node) = self.running_node()
             && let Some(grant) = self.world.grant_session(self.scenario.clients, node)
         {
@@ -158,26 +106,54 @@ impl Sim {
         }
     }
 
-    fn wipe_region(&mut self) {
-        let Some(region) = self.doomed_region() else { return };
-        self.world.count(WIPED);
-        for node in self.scenario.nodes_in(region) {
-            self.world.act(Act::Wipe(node));
-            self.world.act(Act::Boot(node));
+    /// Repeats the removal of a lost region until it is confirmed, because the faults may have prevented it.
+    pub(super) fn give_up_lost_region(&mut self) {
+        let is_lost = |region: &&'static str| self.admin.region_steps.contains(&RegionStep::Lose(region));
+        let Some(region) = self.scenario.doomed_region().filter(is_lost) else { return };
+        let request = ClientRequest::Cluster(ClusterRequest::ChangeLayout(removal(region, true)));
+        let until = self.world.now + GIVE_UP_MAX;
+        loop {
+            self.admin.forget_session();
+            match self.request(0, request.clone(), DEADLINE) {
+                Some(Ok(_)) => return,
+                Some(Err(RequestError::LayoutRefused { reason })) if reason.contains("no node is in region") => return,
+                other if self.world.now > until => {
+                    return self.world.find("progress", format!("a lost region cannot be removed: {other:?}"));
+                }
+                _ => self.run_for(Duration::from_secs(1)),
+            }
         }
     }
 
-    /// Returns the region that is still to be wiped.
-    fn doomed_region(&self) -> Option<&'static str> {
-        let Some(RegionEvent::Wipe(region)) = self.scenario.region_event else { return None };
-        (!self.world.metrics.contains_key(WIPED)).then_some(region)
+    /// Waits until all owners of a key are equal, without reads. Returns what they hold.
+    pub(super) fn await_equal(&mut self, place: &Place) -> Option<Object> {
+        let until = self.world.now.max(self.world.repair_deadline) + 3 * ANTI_ENTROPY_PERIOD;
+        loop {
+            let owners = self.world.owners(place);
+            let probes: Vec<_> = owners.iter().map(|node| self.world.probe(*node, place)).collect();
+            self.run_for(Duration::from_millis(300));
+            let states: Vec<_> = probes.into_iter().map(|probe| self.world.probed(probe)).collect();
+            if let Some(Some(PeerResponse::State { object, .. })) = states.first()
+                && states.iter().all(|state| *state == states[0])
+            {
+                return Some(Object::decode(object).expect("nodes hold canonical objects"));
+            }
+            if self.world.now > until {
+                self.world.find("convergence", format!("the owners {owners:?} of {place:?} show {states:?}"));
+                return None;
+            }
+        }
     }
 }
 
-const NAMES: [&str; 3] = ["eu", "us", "ap"];
-/// Nodes in each region. Most clusters are small, because the cost grows with the pairs of nodes.
-const SIZES: [&[usize]; 8] = [&[3, 3], &[4, 2], &[3, 2, 2], &[3, 3, 3], &[3, 1, 1], &[4, 1], &[2, 2, 1], &[3, 1, 3]];
-/// A part of every key.
+fn removal(region: &str, accept_data_loss: bool) -> LayoutChange {
+    LayoutChange::RemoveRegion { region: region.into(), accept_data_loss }
+}
+
+/// The area of all keyspaces.
+const AREA: &str = "app";
+/// A part of every key of the users.
 const MARKER: &str = "resident-key";
-const WIPED: &str = "regions wiped";
 const DEADLINE: Duration = Duration::from_secs(2);
+/// Time in which a cluster without faults finds a region down, and removes it.
+const GIVE_UP_MAX: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::Get;
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Object;
 use shoal_storage::RowKey;
@@ -26,12 +26,7 @@ impl Sim {
         let stay: Vec<usize> = (0..self.world.nodes()).filter(|node| !leavers.contains(node)).collect();
         let node = self.world.dice.pick(&stay);
 
-        self.world.act(Act::Halt(node));
-        let rotten: usize = objects.iter().filter(|object| self.world.rot(node, object)).count();
-        for key in self.history.keys.iter().step_by(3) {
-            flip_key(&self.world.disk(node), &key.place);
-        }
-        self.world.act(Act::Boot(node));
+        let rotten = self.flip_bits(node, objects);
         if !self.wait_until_serving() {
             return;
         }
@@ -57,9 +52,46 @@ impl Sim {
         if damaged > 0 {
             self.world.find("rot", format!("of {rotten} rows {damaged} are still damaged"));
         }
+    }
+
+    /// Does the same with regions. One that has no other copy may refuse reads until the row is back.
+    pub(super) fn rot_in_a_region(&mut self, objects: &[Object]) {
+        let owners = self.world.owners(&self.history.keys[0].place);
+        if owners.len() < 2 {
+            return;
+        }
+        let node = self.world.dice.pick(&owners);
+        self.flip_bits(node, objects);
+        if !self.wait_until_serving() {
+            return;
+        }
+
+        for (key, object) in objects.iter().enumerate() {
+            let place = self.history.keys[key].place.clone();
+            let get = DataRequest::Get(Get { place: place.clone(), r: None, min_ctx: None, level: None });
+            if let Some(Ok(ClientResponse::Got(got))) = self.insist(node, &ClientRequest::Data(get))
+                && got.object != object.encode()
+            {
+                self.world.find("rot", format!("{place:?} is shown with another content"));
+            }
+            if self.await_equal(&place).is_some_and(|held| held != *object) {
+                self.world.find("rot", format!("{place:?} was not restored"));
+            }
+        }
+    }
+
+    /// Restarts a node with flipped bits. Returns the number of objects that were hit.
+    fn flip_bits(&mut self, node: usize, objects: &[Object]) -> usize {
+        self.world.act(Act::Halt(node));
+        let rotten = objects.iter().filter(|object| self.world.rot(node, object)).count();
+        for key in self.history.keys.iter().step_by(3) {
+            flip_key(&self.world.disk(node), &key.place);
+        }
+        self.world.act(Act::Boot(node));
         for _ in 0..rotten {
             self.world.count("rows rotten");
         }
+        rotten
     }
 }
 

@@ -14,7 +14,7 @@ use shoal_protocol::region::Area;
 
 use super::dice::Dice;
 use super::faults::Act;
-use super::regions::RegionEvent;
+use super::regions::RegionStep;
 use super::stage::USUAL;
 
 /// One history's setting.
@@ -30,7 +30,8 @@ pub struct Scenario {
     pub regions: Vec<&'static str>,
     /// The area in which keyspaces are created; `None` for the default one.
     pub area: Option<Area>,
-    pub region_event: Option<RegionEvent>,
+    /// Changes of whole regions, with times like those of `script`.
+    pub region_steps: Vec<(Duration, RegionStep)>,
     /// Nodes that will leave.
     pub leavers: Vec<usize>,
     /// Stores of each node.
@@ -218,7 +219,7 @@ impl Scenario {
             newcomers: 0,
             regions: Vec::new(),
             area: None,
-            region_event: None,
+            region_steps: Vec::new(),
             leavers: Vec::new(),
             rots: false,
             scrub_period_s: 3_600,
@@ -244,6 +245,11 @@ impl Scenario {
         } else {
             1
         }
+    }
+
+    /// Returns the times of all planned faults.
+    pub(super) fn planned_times(&mut self) -> impl Iterator<Item = &mut Duration> {
+        self.script.iter_mut().map(|(at, _)| at).chain(self.region_steps.iter_mut().map(|(at, _)| at))
     }
 
     /// Returns the number of machines with a node of their own, including those that join later.
@@ -389,7 +395,7 @@ impl fmt::Display for Scenario {
         let Self { seed, nodes, stores, clients, steps, newcomers, leavers, .. } = self;
         writeln!(f, "seed {seed}: {nodes} nodes of {stores} stores, {clients} clients, {steps} operations")?;
         if !self.regions.is_empty() {
-            writeln!(f, "  regions {:?}, {:?}, {:?}", self.regions, self.area, self.region_event)?;
+            writeln!(f, "  regions {:?}, {:?}, {:?}", self.regions, self.area, self.region_steps)?;
         }
         if *newcomers > 0 {
             writeln!(f, "  {newcomers} nodes come later, {leavers:?} leave")?;

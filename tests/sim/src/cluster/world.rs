@@ -52,6 +52,7 @@ use super::dice::Dice;
 use super::disk::SimDisk;
 use super::faults::Act;
 use super::mutant::Mutant;
+use super::regions::RegionStep;
 use super::scenario::Scenario;
 use super::trace::{Trace, TraceEvent};
 
@@ -195,6 +196,7 @@ pub enum Wake {
     Nemesis,
     /// A step of a fault.
     Act(Act),
+    Regions(RegionStep),
 }
 
 impl World {
@@ -342,7 +344,7 @@ impl World {
     /// may be lost with the disk.
     #[must_use]
     pub fn is_risky(&self) -> bool {
-        self.profile.loser.is_some()
+        self.profile.loser.is_some() || self.profile.doomed_region().is_some()
     }
 
     /// Returns whether nodes accept only a few gaps and waiting removals in a key.

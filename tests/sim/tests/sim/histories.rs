@@ -89,19 +89,10 @@ fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_worke
     cover(0..20, [1, 1, 4], options, &["indexed pages after a purge", "purged reads equal to the model"]);
 }
 
+/// The seed chooses the clients.
 #[test]
-fn each_level_keeps_its_promise_while_regions_come_and_go() {
-    cover(0..200, [2, 8, 50], Options { regions: true, ..Options::default() }, REGIONS);
-}
-
-#[test]
-fn conditional_writes_tombstone_gc_and_queries_keep_their_promises_across_regions() {
-    let regions = Options { regions: true, ..Options::default() };
-    cover(0..50, [1, 2, 12], Options { consistent: true, ..regions }, &["area changes asked for"]);
-    tier::coverage(|| {
-        cover(0..20, [1, 1, 2], Options { days: true, ..regions }, &["weak acks", "reads with a floor"]);
-        cover(0..20, [1, 1, 2], Options { documents: true, ..regions }, &["reads judged"]);
-    });
+fn regions_keep_their_promises_in_histories_which_see_every_fault() {
+    cover(0..300, [4, 4, 60], Options { regions: true, ..Options::default() }, REGIONS);
 }
 
 /// All histories of days have browsers, so the lower tiers need no further ones.
@@ -341,6 +332,14 @@ const REGIONS: &[&str] = &[
     "layout changes",
     "region removals asked for",
     "regions wiped",
+    "regions lost",
+    "regions wiped or lost during a rebalancing",
+    "browser keys judged",
+    "watches restarted",
+    "rows rotten",
+    "blind puts after wrong clocks",
+    "reads with a floor",
+    "reads judged",
     "wrong_region",
     "disks searched",
 ];

@@ -6,12 +6,15 @@ mod promises;
 mod repair;
 
 use shoal_storage::rules::Rule;
+use shoal_testkit::tier;
 
-/// Checks that a script comes out right with all rules, and wrong without `rule`.
+/// Checks that a script comes out right with all rules. The release tier also checks that it is wrong without `rule`.
 fn needs(rule: Rule, is_right: impl Fn() -> bool) {
     assert!(is_right(), "the script fails with all rules");
-    Rule::break_only(Some(rule));
-    let is_unseen = is_right();
-    Rule::break_only(None);
-    assert!(!is_unseen, "the script passes without {rule:?}");
+    tier::coverage(|| {
+        Rule::break_only(Some(rule));
+        let is_unseen = is_right();
+        Rule::break_only(None);
+        assert!(!is_unseen, "the script passes without {rule:?}");
+    });
 }

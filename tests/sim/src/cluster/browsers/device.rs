@@ -141,11 +141,15 @@ impl BrowserDevice {
         // Only the response to a write without a session has a delta. It lets the changes of others show again.
         let is_exact_ack =
             matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
+        let must_move = matches!(&outcome, Outcome::Response(Err(RequestError::WrongRegion { .. })));
         let Some(frame) = link.receive(cx.world, attempt, outcome) else { return self.disconnect(cx) };
         if is_exact_ack {
             self.act_unseen(cx, "an acknowledgement", |tab, now, out| tab.received(now, &frame, out));
         } else {
             self.act(cx, |tab, now, out| tab.received(now, &frame, out));
+        }
+        if must_move {
+            self.disconnect(cx);
         }
     }
 

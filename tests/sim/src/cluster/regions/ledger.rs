@@ -2,11 +2,13 @@
 //!
 //! Shape: item `i` is the element `i` of a set, or adds 4^i to a counter. So a read shows how often each write has counted.
 //! Rules: a read shows each earlier write whose regions must overlap with its own. No write counts twice. In the end,
-//! every acknowledged write is there, and no refused one.
+//! every acknowledged write is there, and no refused one. A region that is wiped or lost takes only its own `local` writes.
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::object::{Element, Operation, View};
 use shoal_protocol::region::Level;
+
+use super::RegionStep;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
@@ -19,22 +21,79 @@ pub(super) struct Ledger {
 #[derive(Debug)]
 pub(super) struct Ack {
     pub(super) item: usize,
-    /// `None` if fallbacks counted, so that any read may miss the write.
-    pub(super) quorum: Option<Quorum>,
+    pub(super) quorum: Quorum,
+    /// Whether fallbacks counted, so that any read may miss the write.
+    pub(super) is_sloppy: bool,
+    /// The region whose loss, after the write was sent, may take it.
+    pub(super) lost_with: Option<&'static str>,
     pub(super) context: EncodedContext,
 }
 
-/// Where a request has its quorum.
-#[derive(Clone, Debug)]
+/// The level of a request, and the region of its coordinator.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Quorum {
-    pub(super) region: String,
+    pub(super) region: &'static str,
     pub(super) level: Level,
 }
 
+/// What may have happened to the keyspace's regions so far.
+#[derive(Debug)]
+pub(super) struct Past<'a> {
+    /// Each list of regions that the area may have had.
+    areas: Vec<Vec<&'a str>>,
+    /// The region that was wiped or lost.
+    pub(super) victim: Option<&'static str>,
+}
+
+impl<'a> Past<'a> {
+    pub(super) fn new(first: Vec<&'a str>, steps: &[RegionStep]) -> Self {
+        let (mut areas, mut removed) = (vec![first], None);
+        for step in steps {
+            match step {
+                RegionStep::Move(regions) => areas.push(regions.clone()),
+                RegionStep::Remove(region) | RegionStep::Lose(region) => removed = Some(*region),
+                RegionStep::Wipe(_) | RegionStep::GiveUp(_) => {}
+            }
+        }
+        for mut area in areas.clone() {
+            area.retain(|region| Some(*region) != removed);
+            areas.push(area);
+        }
+        Self { areas, victim: steps.iter().find_map(RegionStep::victim) }
+    }
+
+    /// Returns whether a write may have had its whole quorum in `region`.
+    pub(super) fn relies_on(&self, write: Quorum, region: &str) -> bool {
+        write.level.is_local() && self.areas.iter().any(|area| write.own_region(area) == region)
+    }
+
+    /// Returns whether a region was always in the area.
+    pub(super) fn always_lists(&self, region: &'a str) -> bool {
+        self.areas.iter().all(|area| area.contains(&region))
+    }
+
+    pub(super) fn keeps(&self, ack: &Ack) -> bool {
+        self.victim.is_none() || ack.lost_with != self.victim
+    }
+
+    /// Returns whether two quorums overlap in any layout that they share. If they share none, the data was pulled in between.
+    fn overlap(&self, one: Quorum, other: Quorum) -> bool {
+        self.areas.iter().all(|area| {
+            one.own_region(area) == other.own_region(area)
+                || one.level.regions_needed(area.len()) + other.level.regions_needed(area.len()) > area.len()
+        })
+    }
+
+    /// Returns the items that a read must show if it has begun after `acks`.
+    pub(super) fn floor(&self, acks: &[Ack], read: Quorum) -> Vec<usize> {
+        let is_promised = |ack: &&Ack| !ack.is_sloppy && self.keeps(ack) && self.overlap(ack.quorum, read);
+        acks.iter().filter(is_promised).map(|ack| ack.item).collect()
+    }
+}
+
 impl Quorum {
-    fn overlaps(&self, other: &Self, regions_count: usize) -> bool {
-        self.region == other.region
-            || self.level.regions_needed(regions_count) + other.level.regions_needed(regions_count) > regions_count
+    fn own_region<'a>(self, area: &[&'a str]) -> &'a str {
+        area.iter().copied().find(|region| *region == self.region).unwrap_or(area[0])
     }
 }
 
@@ -49,12 +108,6 @@ impl Ledger {
             Operation::SetAdd { element: Element::Int(item as i64) }
         };
         Some((item, operation))
-    }
-
-    /// Returns the items that a read must show if it begins now.
-    pub(super) fn floor(&self, read: &Quorum, regions_count: usize) -> Vec<usize> {
-        let is_promised = |ack: &&Ack| ack.quorum.as_ref().is_some_and(|write| write.overlaps(read, regions_count));
-        self.acks.iter().filter(is_promised).map(|ack| ack.item).collect()
     }
 
     /// Describes the first item that a read shows too rarely or too often.
@@ -82,6 +135,17 @@ const ITEMS_COUNT_MAX: usize = 31;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_outside_counts_as_in_the_first_region_of_each_area_so_far() {
+        let [eu, us, ap] = ["eu", "us", "ap"].map(|region| Quorum { region, level: Level::Local });
+        let fixed = Past::new(vec!["eu", "us"], &[]);
+        assert!(fixed.overlap(eu, ap) && !fixed.overlap(eu, us) && !fixed.relies_on(ap, "us"));
+        assert!(fixed.overlap(eu, Quorum { level: Level::Global, ..us }));
+
+        let moved = Past::new(vec!["eu", "us"], &[RegionStep::Move(vec!["us", "eu"])]);
+        assert!(!moved.overlap(eu, ap) && moved.relies_on(ap, "us") && !moved.relies_on(eu, "us"));
+    }
 
     #[test]
     fn a_missing_a_doubled_and_a_refused_addition_are_faults() {

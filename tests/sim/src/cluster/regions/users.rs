@@ -1,7 +1,7 @@
 //! Users who read and write at every level through every node, and repeat their writes in other regions.
 //!
 //! Shape: requests overlap. They go on after the faults, while the last layouts retire. Then all owners must become
-//! equal without reads. A wiped region may lose the `local` writes that were sent to it before, and nothing else.
+//! equal without reads. Some histories also have watchers, browsers, clocks that are wrong by years, or flipped bits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,41 +14,61 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Object, Operation, View};
-use shoal_protocol::peer::PeerResponse;
-use shoal_protocol::region::{Area, Level};
+use shoal_protocol::region::Level;
 use shoal_protocol::time::WallTime;
 
-use super::ledger::{Ack, Ledger, Quorum};
-use super::{DEADLINE, MARKER, NAMES, RegionEvent};
+use super::ledger::{Ack, Ledger, Past, Quorum};
+use super::{DEADLINE, MARKER};
 use crate::cluster::Sim;
-use crate::cluster::world::{ANTI_ENTROPY_PERIOD, ClientMessage, Outcome, client_clock};
+use crate::cluster::browsers::Backdrop;
+use crate::cluster::world::{ClientMessage, Outcome, client_clock};
 
 impl Sim {
+    /// Names the users' keys, and may start watchers of them, and browsers.
+    pub(in crate::cluster) fn prepare_users(&mut self) {
+        for (index, key) in self.history.keys.iter_mut().enumerate() {
+            key.place.key = format!("{MARKER}-{index}").into();
+        }
+        if self.world.dice.percent(30) {
+            for key in 0..KEYS_COUNT {
+                let home = (self.world.dice.index(self.scenario.nodes), self.world.dice.pick(&[0, 30]));
+                self.add_watcher(self.history.keys[key].place.clone(), home);
+            }
+        }
+        if self.world.dice.percent(30) {
+            self.begin_browsers(Backdrop::Mix);
+        }
+    }
+
     /// Lets the users work, and checks their responses.
     pub(in crate::cluster) fn use_levels(&mut self) {
-        let is_fixed = matches!(self.scenario.region_event, None | Some(RegionEvent::Wipe(_)));
-        let fixed_area = self.scenario.area.clone().filter(|_| is_fixed);
         let ledgers = std::array::from_fn(|key| Ledger { is_counter: key < KEYS_COUNT / 2, ..Ledger::default() });
-        let mut leavers = self.scenario.leavers.clone();
-        let mut users = Users { sim: self, fixed_area, ledgers, in_flight: BTreeMap::new(), repeatable: Vec::new() };
-
-        for step in 0..STEPS_COUNT {
-            users.step(160);
-            let sim = &mut *users.sim;
-            if step == STEPS_COUNT / 3 || sim.world.dice.percent(1) {
-                sim.change_regions();
+        let mut records = Records { ledgers, in_flight: BTreeMap::new(), repeatable: Vec::new() };
+        let mut work = |sim: &mut Self, steps_count: usize, pause_ms_max: u64| {
+            let mut users = Users { sim, records: &mut records };
+            for _ in 0..steps_count {
+                users.step(pause_ms_max);
             }
-            if sim.world.dice.percent(2) {
-                leavers.retain(|node| !sim.let_any_leave(*node));
+        };
+
+        let (until, mut leavers) = (self.world.now + WORK, self.scenario.leavers.clone());
+        if self.world.dice.percent(20) {
+            self.start_with_wrong_clocks(false, |sim| work(sim, 10, 40));
+        }
+        while self.world.now < until {
+            work(self, 10, 120);
+            if self.world.dice.percent(20) {
+                leavers.retain(|node| !self.let_any_leave(*node));
             }
         }
-        users.sim.calm();
-        for _ in 0..STEPS_COUNT / 3 {
-            users.step(300);
-        }
+        self.calm();
+        work(self, 20, 200);
+        let have_left = self.see_leavers_off();
+        work(self, 20, 200);
 
+        let mut users = Users { sim: self, records: &mut records };
         users.receive_for(DEADLINE);
-        if users.sim.see_leavers_off() && users.sim.wait_until_serving() && users.sim.await_handoff() {
+        if have_left && users.sim.wait_until_serving() && users.sim.await_handoff() {
             users.check_end();
         }
         self.world.search_disks();
@@ -58,8 +78,10 @@ impl Sim {
 
 struct Users<'a> {
     sim: &'a mut Sim,
-    /// The area of the keyspace, unless it changes.
-    fixed_area: Option<Area>,
+    records: &'a mut Records,
+}
+
+struct Records {
     ledgers: [Ledger; KEYS_COUNT],
     in_flight: BTreeMap<u64, (Call, Awaited)>,
     /// The writes that count once, however often they are sent.
@@ -68,16 +90,19 @@ struct Users<'a> {
 
 #[derive(Clone, Debug)]
 struct Call {
+    node: usize,
     key: usize,
     level: Level,
     grant: SessionGrant,
     request: DataRequest,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 enum Awaited {
-    Read { node: usize, floor: Vec<usize> },
-    Write { item: usize, quorum: Quorum, may_be_lost: bool },
+    /// A read that began after so many acks. With `has_context`, the last of them is its `min_ctx`.
+    Read { acks_count: usize, has_context: bool },
+    /// A write, and the region that was still to be wiped or lost when it was sent.
+    Write { item: usize, doomed: Option<&'static str> },
 }
 
 impl Users<'_> {
@@ -96,30 +121,28 @@ impl Users<'_> {
         let (key, kind) = (dice.index(KEYS_COUNT), dice.index(10));
         let level = dice.pick(&[Level::Local, Level::Local, Level::Global, Level::Each]);
         if kind == 0
-            && let Some((call, item)) = self.repeatable.pop()
+            && let Some((call, item)) = self.records.repeatable.pop()
         {
             self.sim.world.count("repeats");
-            self.write(node, call, item);
+            self.write(Call { node, ..call }, item);
         } else if kind <= 3
-            && let Some((item, operation)) = self.ledgers[key].add()
+            && let Some((item, operation)) = self.records.ledgers[key].add()
         {
-            let call = Call { key, level, grant, request: self.draw_write(key, level, grant, operation) };
+            let call = Call { node, key, level, grant, request: self.draw_write(key, level, grant, operation) };
             if !matches!(call.request, DataRequest::Operate(_)) {
-                self.repeatable.push((call.clone(), item));
+                self.records.repeatable.push((call.clone(), item));
             }
-            self.write(node, call, item);
+            self.write(call, item);
         } else {
-            let regions_count = self.fixed_area.as_ref().map_or(NAMES.len(), |area| area.regions.len());
-            let mut floor = self.ledgers[key].floor(&self.quorum(node, level), regions_count);
+            let acks = &self.records.ledgers[key].acks;
+            let min_ctx = acks.last().filter(|_| kind == 5).map(|ack| ack.context.clone());
+            let awaited = Awaited::Read { acks_count: acks.len(), has_context: min_ctx.is_some() };
             let request = if kind == 4 {
                 DataRequest::Scan(self.scan(key, level))
             } else {
-                let own = self.ledgers[key].acks.last().filter(|_| kind == 5);
-                floor.extend(own.map(|ack| ack.item));
-                let min_ctx = own.map(|ack| ack.context.clone());
                 DataRequest::Get(Get { place: self.place(key), r: None, min_ctx, level: Some(level) })
             };
-            self.send(node, Call { key, level, grant, request }, Awaited::Read { node, floor });
+            self.send(Call { node, key, level, grant, request }, awaited);
         }
     }
 
@@ -157,26 +180,25 @@ impl Users<'_> {
         }
     }
 
-    fn write(&mut self, node: usize, call: Call, item: usize) {
-        let quorum = self.quorum(node, call.level);
-        let may_be_lost = call.level.is_local() && self.sim.doomed_region().is_some_and(|lost| lost == quorum.region);
-        self.ledgers[call.key].attempts[item] += 1;
-        self.send(node, call, Awaited::Write { item, quorum, may_be_lost });
+    fn write(&mut self, call: Call, item: usize) {
+        let doomed = self.sim.scenario.doomed_region().filter(|_| self.past().victim.is_none());
+        self.records.ledgers[call.key].attempts[item] += 1;
+        self.send(call, Awaited::Write { item, doomed });
     }
 
-    fn send(&mut self, node: usize, call: Call, awaited: Awaited) {
+    fn send(&mut self, call: Call, awaited: Awaited) {
         let request = ClientRequest::Data(call.request.clone());
         let message = Box::new(ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request });
-        let attempt = self.sim.send(node, ClientMessage::Call(call.grant, message));
-        self.in_flight.insert(attempt, (call, awaited));
+        let attempt = self.sim.send(call.node, ClientMessage::Call(call.grant, message));
+        self.records.in_flight.insert(attempt, (call, awaited));
     }
 
     fn receive_for(&mut self, time: Duration) {
         self.sim.run_for(time);
         for (attempt, outcome) in std::mem::take(&mut self.sim.admin.inbox) {
-            match (self.in_flight.remove(&attempt), outcome) {
+            match (self.records.in_flight.remove(&attempt), outcome) {
                 (Some((call, awaited)), Outcome::Response(Ok(response))) => self.complete(&call, awaited, response),
-                (Some((call, awaited)), Outcome::Response(Err(error))) => self.fail(&call, &awaited, &error),
+                (Some((call, awaited)), Outcome::Response(Err(error))) => self.fail(&call, awaited, &error),
                 (None, Outcome::Response(Ok(ClientResponse::Layouts(_)))) => self.sim.world.count("layout changes"),
                 _ => {}
             }
@@ -184,94 +206,100 @@ impl Users<'_> {
     }
 
     fn complete(&mut self, call: &Call, awaited: Awaited, response: ClientResponse) {
-        let Call { key, level, .. } = *call;
+        let Call { node, key, level, .. } = *call;
+        let quorum = Quorum { region: self.sim.scenario.region_of(node), level };
         let (acks, reads) = match level {
             Level::Local => ("local acks", "local reads"),
             Level::Global => ("global acks", "global reads"),
             Level::Each => ("each acks", "each reads"),
         };
-        let (node, floor, shown) = match (awaited, response) {
-            (Awaited::Write { item, quorum, may_be_lost }, ClientResponse::Written(written)) => {
-                if !may_be_lost {
-                    let quorum = (written.fallbacks == 0).then_some(quorum);
-                    self.ledgers[key].acks.push(Ack { item, quorum, context: written.context });
-                }
+        let shown = match (awaited, response) {
+            (Awaited::Write { item, doomed }, ClientResponse::Written(written)) => {
+                let lost_with = doomed.filter(|region| self.past().relies_on(quorum, region));
+                let ack = Ack { item, quorum, is_sloppy: written.fallbacks > 0, lost_with, context: written.context };
+                self.records.ledgers[key].acks.push(ack);
                 return self.sim.world.count(acks);
             }
-            (Awaited::Read { node, floor }, ClientResponse::Got(got)) => (node, floor, view(&got.object)),
-            (Awaited::Read { node, floor }, ClientResponse::Page(page)) => {
+            (Awaited::Read { .. }, ClientResponse::Got(got)) => view(&got.object),
+            (Awaited::Read { .. }, ClientResponse::Page(page)) => {
                 if !page.complete || page.cursor.is_some() {
                     return;
                 }
                 let row = page.rows.iter().find(|row| row.key == self.place(key).key);
-                (node, floor, row.map_or(View::Absent, |row| view(&row.object)))
+                row.map_or(View::Absent, |row| view(&row.object))
             }
             (_, response) => return self.sim.world.find("honest responses", format!("{response:?} to {call:?}")),
         };
+
+        let Awaited::Read { acks_count, has_context } = awaited else { return };
+        let earlier = &self.records.ledgers[key].acks[..acks_count];
+        let mut floor = self.past().floor(earlier, quorum);
+        floor.extend(earlier.last().filter(|_| has_context).map(|ack| ack.item));
         self.sim.world.count(reads);
-        if let Some(fault) = self.ledgers[key].fault(&shown, &floor) {
+        if let Some(fault) = self.records.ledgers[key].fault(&shown, &floor) {
             self.sim.world.find("levels", format!("{:?} through node {node}: {fault}", call.request));
         }
     }
 
-    fn fail(&mut self, call: &Call, awaited: &Awaited, error: &RequestError) {
+    fn fail(&mut self, call: &Call, awaited: Awaited, error: &RequestError) {
         self.sim.world.count(error.code());
-        let is_confined = self.sim.scenario.area.as_ref().is_some_and(|area| area.is_confined);
-        if matches!(error, RequestError::BadRequest { .. } | RequestError::ContextLost { .. })
-            || (matches!(error, RequestError::WrongRegion { .. }) && !is_confined)
-        {
-            self.sim.world.find("honest responses", format!("{:?} was told: {error}", call.request));
+        let scenario = &self.sim.scenario;
+        let is_wrong = match (error, awaited) {
+            (RequestError::ContextLost { .. }, Awaited::Read { acks_count, has_context: true }) => {
+                let ack = &self.records.ledgers[call.key].acks[acks_count - 1];
+                !ack.is_sloppy && self.past().keeps(ack)
+            }
+            (RequestError::WrongRegion { .. }, _) => {
+                !scenario.is_confined() || self.past().always_lists(scenario.region_of(call.node))
+            }
+            _ => matches!(error, RequestError::BadRequest { .. } | RequestError::ContextLost { .. }),
+        };
+        if is_wrong {
+            self.sim.world.find("honest responses", format!("{call:?} was told: {error}"));
         }
         if let Awaited::Write { item, .. } = awaited
             && !error.may_have_happened()
         {
-            self.ledgers[call.key].attempts[*item] -= 1;
+            self.records.ledgers[call.key].attempts[item] -= 1;
         }
     }
 
     fn check_end(&mut self) {
-        let until = self.sim.world.now.max(self.sim.world.repair_deadline) + 3 * ANTI_ENTROPY_PERIOD;
+        let mut objects = Vec::new();
         for key in 0..KEYS_COUNT {
             let place = self.place(key);
-            let owners = self.sim.world.owners(&place);
-            while !self.are_equal(&place, &owners) {
-                if self.sim.world.now > until {
-                    return self.sim.world.find("convergence", format!("the owners {owners:?} of {place:?} differ"));
-                }
-            }
-
-            let get = Get { place, r: None, min_ctx: None, level: Some(Level::Each) };
-            let node = self.sim.world.dice.pick(&owners);
-            self.sim.admin.forget_session();
-            let response = self.sim.insist(node, &ClientRequest::Data(DataRequest::Get(get)));
-            let Some(Ok(ClientResponse::Got(got))) = response else {
-                return self.sim.world.find("progress", format!("{response:?}, long after the faults stopped"));
-            };
-            let acked: Vec<usize> = self.ledgers[key].acks.iter().map(|ack| ack.item).collect();
-            if let Some(fault) = self.ledgers[key].fault(&view(&got.object), &acked) {
+            let Some(object) = self.sim.await_equal(&place) else { return };
+            let (ledger, past) = (&self.records.ledgers[key], self.past());
+            let acked: Vec<usize> = ledger.acks.iter().filter(|ack| past.keeps(ack)).map(|ack| ack.item).collect();
+            if let Some(fault) = ledger.fault(&object.view(Conflict::Siblings, WallTime(0)), &acked) {
                 self.sim.world.find("durability", format!("key {key} at the end: {fault}"));
             }
+            objects.push(object);
+        }
+
+        self.sim.admin.forget_session();
+        for (key, object) in objects.iter().enumerate() {
+            let get = Get { place: self.place(key), r: None, min_ctx: None, level: Some(Level::Each) };
+            if self.sim.read_patiently(get).is_some_and(|(_, got)| got.object != object.encode()) {
+                self.sim.world.find("convergence", format!("key {key}: a read shows other content than its owners"));
+            }
+        }
+        if !self.sim.watchers.is_empty() {
+            self.sim.check_watches(&objects);
+        }
+        self.sim.check_clocks();
+        if self.sim.scenario.rots {
+            self.sim.rot_in_a_region(&objects);
         }
     }
 
-    fn are_equal(&mut self, place: &Place, owners: &[usize]) -> bool {
-        let probes: Vec<_> = owners.iter().map(|node| self.sim.world.probe(*node, place)).collect();
-        self.sim.run_for(Duration::from_millis(300));
-        let states: Vec<_> = probes.into_iter().map(|probe| self.sim.world.probed(probe)).collect();
-        matches!(states.first(), Some(Some(PeerResponse::State { .. }))) && states.iter().all(|one| *one == states[0])
-    }
-
-    /// Returns the quorum of a request through a node. While the area changes, it is only known that the nodes of one
-    /// region have the same.
-    fn quorum(&self, node: usize, level: Level) -> Quorum {
-        let own = self.sim.scenario.region_of(node);
-        let outside = self.fixed_area.as_ref().filter(|area| !area.lists(own));
-        Quorum { region: outside.map_or(own, |area| area.regions[0].as_str()).to_owned(), level }
+    fn past(&self) -> Past<'_> {
+        let first = self.sim.scenario.area.iter().flat_map(|area| &area.regions).map(String::as_str).collect();
+        Past::new(first, &self.sim.admin.region_steps)
     }
 
     fn place(&self, key: usize) -> Place {
-        let keyspace = self.sim.history.spaces[0].id;
-        Place { keyspace, collection: Bytes::new(), key: format!("{MARKER}-{key}").into() }
+        self.sim.history.keys[key].place.clone()
     }
 }
 
@@ -279,6 +307,7 @@ fn view(object: &Bytes) -> View {
     Object::decode(object).expect("nodes send canonical objects").view(Conflict::Siblings, WallTime(0))
 }
 
-const KEYS_COUNT: usize = 4;
-/// Requests during the faults.
-const STEPS_COUNT: usize = 180;
+/// The first half are counters, the others sets.
+pub(super) const KEYS_COUNT: usize = 4;
+/// Duration of the faults.
+const WORK: Duration = Duration::from_secs(9);

@@ -241,6 +241,11 @@ impl World {
         ids.iter().filter_map(|id| (0..self.nodes()).find(|node| self.id(*node) == *id)).collect()
     }
 
+    /// Returns whether any node has several active layouts.
+    pub(in crate::cluster) fn is_rebalancing(&self) -> bool {
+        (0..self.nodes()).filter_map(|node| self.rings_of(node)).any(|rings| !rings.older().is_empty())
+    }
+
     fn rings_of(&self, node: usize) -> Option<&Rings> {
         self.hosts[node].process.as_ref()?.node.rings()
     }

@@ -105,7 +105,7 @@ impl World {
 
     /// Starts a node, unless it runs. If its disk fails, the node is started again later.
     pub(super) fn boot(&mut self, node: usize) {
-        if self.is_running(node) || self.hosts[node].is_lost {
+        if self.is_running(node) || self.hosts[node].is_lost || self.stale.destroyed.contains(&node) {
             return;
         }
         let older = self.keep_disk(node);

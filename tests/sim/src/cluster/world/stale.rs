@@ -43,6 +43,10 @@ pub(super) struct Stale {
     pub(super) without_wal: BTreeSet<NodeId>,
     /// Machines that have lost a rows file. No other one may find a store unusable.
     pub(super) without_rows: BTreeSet<usize>,
+    /// Machines that may have forgotten what they witnessed.
+    wiped: BTreeSet<usize>,
+    /// Machines that never start again.
+    pub(super) destroyed: BTreeSet<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -92,7 +96,20 @@ impl World {
         self.count("wipes");
         self.crash(node);
         self.hosts[node].disk = SimDisk::default();
-        self.stale.restored = None;
+        self.stale.restored.take_if(|_| self.profile.loser.is_none_or(|loser| loser == node));
+        self.stale.wiped.insert(node);
+    }
+
+    /// Ends a machine for ever, even beyond `heal`.
+    pub(in crate::cluster) fn destroy(&mut self, node: usize) {
+        self.crash(node);
+        self.note_loss(node);
+        self.stale.destroyed.insert(node);
+    }
+
+    /// Returns the nodes that were not destroyed.
+    pub(in crate::cluster) fn survivors(&self) -> Vec<usize> {
+        (0..self.nodes()).filter(|node| !self.stale.destroyed.contains(node)).collect()
     }
 
     /// Cuts the machine's power and restores the disk as it was before the last start.
@@ -273,7 +290,7 @@ impl World {
         } else if let Some(Restored { began, witnesses }) = self.stale.restored.take()
             && began == Some(incarnation)
             && !witnesses.is_empty()
-            && !witnesses.iter().any(|witness| self.can_reach(node, *witness))
+            && !witnesses.difference(&self.stale.wiped).any(|witness| self.can_reach(node, *witness))
         {
             self.count("older disks that no reachable node could detect");
             self.wipe(node);

@@ -1,8 +1,8 @@
-//! Sessions, expiry, quotas and watches in a split. Nodes 0 and 1 are in eu, and node 2 is in us.
+//! Sessions, contexts, expiry, quotas and watches in a split. Nodes 0 and 1 are in eu, and node 2 is in us.
 
 use std::time::Duration;
 
-use shoal_protocol::client::{DataRequest, Operate};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, Operate};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
@@ -91,4 +91,20 @@ fn a_value_expires_on_both_sides_of_a_split_and_does_not_return() {
     stage.reconnect("us");
     stage.rest();
     assert_eq!(absences(&mut stage), [true; 2]);
+}
+
+#[test]
+fn a_context_from_beyond_a_split_is_stale_and_not_lost() {
+    let (mut stage, shop) = shop();
+    stage.cut_off("us");
+    stage.pause(30);
+    let (place, operation) = (Stage::place(shop, 0), Operation::Enable);
+    let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
+    let Ok(ClientResponse::Written(written)) = stage.send(2, DataRequest::Operate(operate)) else { panic!("no ack") };
+    let get = DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None });
+    assert_eq!(stage.send(0, get.clone()).unwrap_err().code(), "stale");
+
+    stage.reconnect("us");
+    stage.rest();
+    stage.send(0, get).unwrap();
 }

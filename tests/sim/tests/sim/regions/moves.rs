@@ -85,10 +85,29 @@ fn a_region_that_missed_a_delete_brings_nothing_back() {
         stage.write_at(0, shop, 0, Level::Each).unwrap();
         stage.act(Act::Hush(1, Talk::FarCopies));
         stage.operate(0, shop, 0, Operation::Delete).unwrap();
-        stage.pause(40);
+        // An actor can last for nine days, and only then can its tombstone be purged.
+        stage.pause(70);
 
         stage.act(Act::Hear(1));
         stage.purge(1);
         !stage.finds(1, shop, 0, Level::Local).unwrap()
     });
+}
+
+#[test]
+fn tombstone_gc_waits_for_a_lost_region_until_it_is_removed() {
+    let days = GcConfig { day_ms: 5_000 };
+    let mut stage = Stage::in_regions_with(&[("eu", 2), ("us", 1)], |scenario| scenario.tombstone_gc = days);
+    let shop = stage.create_as("shop", USUAL);
+    stage.purge(0);
+    stage.write_at(2, shop, 0, Level::Global).unwrap();
+    stage.act(Act::Lose(2));
+    stage.pause(10);
+    let horizon = stage.gc(0).horizon;
+    stage.pause(30);
+    assert_eq!(stage.gc(0).horizon, horizon);
+
+    stage.change_layout(0, LayoutChange::RemoveRegion { region: "us".into(), accept_data_loss: true }).unwrap();
+    stage.purge(0);
+    assert_eq!(stage.finds(0, shop, 0, Level::Each), Ok(true));
 }
