@@ -23,7 +23,7 @@ use super::operate::{minted, not_a, read, written};
 use super::shared_session::{OpenGuard, SharedSession};
 use super::{Client, Key, Snapshot};
 use crate::error::Error;
-use crate::retry::Repeat;
+use crate::retry::{End, Repeat};
 use crate::session::{BindError, Intent, Observed, Verdict};
 use crate::write::{fallback, operate};
 
@@ -379,7 +379,11 @@ impl Batch {
         let count = items.len();
         let request = ClientRequest::Batch(items);
         let call = Call { request, repeat, partition: None, deadline, again: false };
-        let error = match self.client.engine.reply_to(session.grant(), call).await {
+        // The read before a weak or sloppy write goes on with one replica instead.
+        let falls_back = |item: &Item| repeat == Repeat::Reads && item.operation.is_some() && item.key.is_relaxed();
+        let may_move = self.items.iter().any(|item| item.key.info.area.is_some() && !falls_back(item));
+        let judge = move |result: Result<ClientResponse, End>| if may_move { result.and_then(served) } else { result };
+        let error = match self.client.engine.reply_judged(session.grant(), call, judge).await {
             Ok(Reply { response, has_rival }) => match responses(response, count) {
                 Ok(response) => return Reply { response, has_rival },
                 Err(error) => error,
@@ -409,6 +413,17 @@ impl Item {
 /// Returns whether a read was refused only because the response to its batch was full.
 fn is_for_another_response(error: &Error) -> bool {
     matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "batch_response")
+}
+
+/// Fails an attempt whose node could serve no item. Nothing was stored, and another region may serve them.
+fn served(response: ClientResponse) -> Result<ClientResponse, End> {
+    if let ClientResponse::Batch(all) = &response
+        && let Some(Err(first)) = all.first()
+        && all.iter().all(|one| matches!(one, Err(RequestError::Unavailable { .. } | RequestError::WrongRegion { .. })))
+    {
+        return Err(End::Responded(first.clone()));
+    }
+    Ok(response)
 }
 
 /// Returns the results in the response to a batch.

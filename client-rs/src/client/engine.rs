@@ -183,12 +183,7 @@ impl Engine {
     /// Sends a request over connections of `grant`'s session until there is a response or no further attempt
     /// can help.
     pub(super) async fn send_request(&self, grant: SessionGrant, call: Call) -> Result<ClientResponse, Failure> {
-        self.reply_to(grant, call).await.map(|reply| reply.response)
-    }
-
-    /// Does the same, and also tells whether another attempt may have been stored.
-    pub(super) async fn reply_to(&self, grant: SessionGrant, call: Call) -> Result<Reply<ClientResponse>, Failure> {
-        self.reply_judged(grant, call, |result| result).await
+        self.reply_judged(grant, call, |result| result).await.map(|reply| reply.response)
     }
 
     /// Does the same, but `judge` decides which results of an attempt count as the response, and so end the request.
@@ -214,14 +209,12 @@ impl Engine {
         let send = |target: Arc<Target>, left: Left| async move {
             let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
             let result = self.pool.call(&target, grant, call, &left).await;
-            if home_count.is_some()
-                && result.is_ok()
-                && target.region != targets[0].region
-                && area.contains(&target.region)
-            {
+            let may_move = home_count.is_some() && result.is_ok();
+            let result = judge(result);
+            if may_move && result.is_ok() && target.region != targets[0].region && area.contains(&target.region) {
                 self.pool.regions().move_to(&target.region, targets, self.clock.instant());
             }
-            judge(result)
+            result
         };
         self.drive(attempts, targets, send).await
     }

@@ -85,3 +85,18 @@ async fn the_level_of_a_handle_replaces_that_of_the_client() {
     let levels: Vec<_> = writes(&cluster).iter().map(|(_, write)| write.level).collect();
     assert_eq!(levels, [Some(Level::Global), Some(Level::Each)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_of_which_a_region_serves_nothing_moves_to_the_next() {
+    let cluster = two_regions();
+    let client = connect(&cluster).await;
+    let counter = counter(&client).await;
+    for node in EU {
+        cluster.script(node, &[Act::SayForItem(RequestError::Unavailable { replied: 1, needed: 2, region: None })]);
+    }
+    let mut batch = client.batch();
+    batch.operate(counter.key(), crate::Operation::CounterAdd { by: 1 });
+    batch.send().await.unwrap().remove(0).unwrap();
+    counter.read().await.unwrap();
+    assert!(!is_last_in_eu(&cluster));
+}
