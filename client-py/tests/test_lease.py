@@ -18,6 +18,7 @@ def time_of_loss(seconds: float, timeout: float, delay: Callable[[httpx.Request]
     now, order = 0.0, itertools.count()
     losses: list[float] = []
     cluster = Cluster("http://a,http://b,http://c", None, timeout)
+    cluster.regions.are_named = False
     cluster.node = 0
     lease = Lease(cluster, "core/locks/key", seconds, lambda: losses.append(now))
     due: list[tuple[float, int, Call[None], Any]] = []

@@ -23,7 +23,9 @@ class Paging(unittest.TestCase):
             self.asked.append((query.get("cursor"), query.get("limit")))
             return httpx.Response(200, content=encode_json(pages[len(self.asked) - 1]), headers={"Content-Type": "application/json"})
 
-        return Client("http://n1,http://n2", timeout=300, transport=httpx.MockTransport(respond))
+        client = Client("http://n1,http://n2", timeout=300, transport=httpx.MockTransport(respond))
+        client._cluster.regions.are_named = False
+        return client
 
     def test_a_page_is_filled_from_short_and_empty_responses(self) -> None:
         found = self.connect(page("a", "1"), page("", "2"), page("bc", "3")).find_page("app", limit=3, cursor="0")

@@ -1,5 +1,6 @@
 """Tests of the choice of a region, against scripted nodes and a clock that only they advance."""
 
+import json
 import unittest
 from contextlib import ExitStack
 from typing import Any
@@ -7,7 +8,7 @@ from unittest import mock
 
 import httpx
 
-from shoal_client import Client, ShoalError
+from shoal_client import Client, Operation, PendingWrite, ShoalError, UnknownOutcome, Written
 from shoal_client._calls import Sleep, Start, Step
 
 
@@ -15,6 +16,7 @@ class Regions(unittest.TestCase):
     def connect(self, **options: Any) -> Client:
         self.now = 1.0
         self.down: set[str] = set()
+        self.unavailable: set[str] = set()
         self.settings: dict[str, object] = {"regions": ["us", "eu"]}
         self.sent: list[httpx.Request] = []
         client = Client("http://us1,http://eu1,http://eu2", transport=httpx.MockTransport(self.respond), **options)
@@ -37,8 +39,19 @@ class Regions(unittest.TestCase):
         if request.url.host in self.down:
             raise httpx.ConnectError("down")
         headers = {"Shoal-Region": region}
+        if request.url.path == "/v1/batch":
+            self.sent.append(request)
+            written = {"acks": 2, "fallbacks": 0, "weak": False, "context": region}
+            one = {"code": "unavailable", "detail": ""} if region in self.unavailable else written
+            return httpx.Response(200, json=[one] * len(json.loads(request.content)), headers=headers)
+        if request.url.path == "/v1/data/ap/":
+            problem = {"code": "wrong_region", "detail": "", "regions": ["ap"], "addresses": ["ap1:7400"]}
+            return httpx.Response(421, json=problem, headers={**headers, "Content-Type": "application/problem+json"})
         if not request.url.path.startswith(("/v1/data", "/v1/query")):
             settings = {"n": 3, "r": 2, "w": 2, "conflict": "siblings", "layout": "key", "quorum": "strict", "ttl": None, **self.settings}
+            # A keyspace with the name of a region is confined to it.
+            if (name := request.url.path.split("/")[-1]) in ("us", "eu", "ap"):
+                settings |= {"area": name, "regions": [name], "confined": True}
             return httpx.Response(200, json={"name": "app", "id": "1", "session": "s", **settings}, headers=headers)
         self.sent.append(request)
         record = {"key": "k", "type": "register", "values": [{"json": region}], "rows": [], "complete": True}
@@ -75,3 +88,30 @@ class Regions(unittest.TestCase):
         client.scan_page("app", level="each")
         client.find_page("app", level="each")
         self.assertEqual([request.url.params["level"] for request in self.sent], ["each"] * 4)
+
+    def test_the_first_request_and_each_item_of_a_batch_stay_in_their_area(self) -> None:
+        self.connect().get("eu/k")
+        self.assertEqual([request.url.host for request in self.sent], ["eu1"])
+        results = self.connect().apply_many([(at, Operation.counter_add(1)) for at in ("eu/a", "us/b", "ap/c", "eu/d")])
+        self.assertEqual([getattr(one, "code", None) for one in results], [None, None, "wrong_region", None])
+        sent = {request.url.host: [item["at"] for item in json.loads(request.content)] for request in self.sent}
+        self.assertEqual(sent, {"eu1": ["eu/a", "eu/d"], "us1": ["us/b"]})
+
+    def test_a_batch_of_which_a_region_serves_nothing_moves_to_the_next(self) -> None:
+        client = self.connect()
+        for self.unavailable, kind in ({"eu"}, Written), ({"eu", "us"}, ShoalError):
+            self.assertIsInstance(client.apply_many([("app/k", Operation.counter_add(1))])[0], kind)
+
+    def test_only_a_client_with_a_pinned_ca_follows_the_addresses_of_wrong_region(self) -> None:
+        client = self.connect()
+        with self.assertRaisesRegex(ShoalError, "wrong_region"):
+            client.get("ap/k")
+        client._cluster.pin = mock.Mock()
+        self.assertEqual(client.get("ap/k").value, "ap")
+        self.assertEqual([request.url.host for request in self.sent], ["ap1"])
+
+    def test_a_repeated_write_stays_unknown_if_its_keyspace_cannot_be_looked_up(self) -> None:
+        client = self.connect(region="eu")
+        self.down = {"us1", "eu1", "eu2"}
+        with self.assertRaises(UnknownOutcome):
+            client.repeat(PendingWrite("POST", "data/app/k", {}, {}, b""))

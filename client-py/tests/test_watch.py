@@ -23,7 +23,9 @@ class Watching(unittest.TestCase):
             self.requests.append(request)
             return httpx.Response(200, headers={"Content-Type": "text/event-stream"}, text=streams[len(self.requests) - 1])
 
-        return Client("http://a,http://b", timeout=1e-9, transport=httpx.MockTransport(respond)).watch("app/c", **options)
+        client = Client("http://a,http://b", timeout=1e-9, transport=httpx.MockTransport(respond))
+        client._cluster.regions.are_named = False
+        return client.watch("app/c", **options)
 
     def test_the_position_of_a_change_does_not_pass_later_changes_that_arrived_with_it(self) -> None:
         changes = self.watch(f"{CHANGE}\n:\n\n{CHANGE}id: 2\n\nid: 3\n\n", position="1")

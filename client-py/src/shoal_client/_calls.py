@@ -28,6 +28,8 @@ T = TypeVar("T")
 
 #: The codes after which another node, or a later attempt, may succeed.
 RETRYABLE = {"unavailable", "overloaded", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
+#: The refusals of a region that has stored nothing. A batch that gets no other results moves to the next one.
+UNSERVED = {"unavailable", "wrong_region"}
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
@@ -210,24 +212,45 @@ class Cluster:
         return self.regions.choose([(first + step) % count for step in range(count)], settings, failed)
 
     def locate(self, address: str, deadline: float) -> Call[None]:
-        """Learns the regions of the nodes and of a keyspace, if there are regions. Only the first measurement is waited for."""
+        """Learns the regions of the nodes and of a keyspace, before any of its data is sent. Only the first measurement is waited for."""
+        if address and self.regions.are_named is None:
+            yield from self.settings_of(address, deadline)
         if not self.regions.are_named:
             return
         if self.check_at <= time.monotonic():
             release = yield from hold("regions", deadline)
             if self.check_at <= (now := time.monotonic()):
-                pending = {*range(len(self.urls))} - {*self.regions.measured}
-                for node in [*pending]:
-                    yield Start(self.measure(node, pending))
                 for region in filter(self.regions.is_left, [*self.regions.left_until]):
                     yield Start(self.check(region))
-                while pending and not self.check_at and time.monotonic() < min(now + MEASURE_SECONDS, (now + deadline) / 2):
-                    yield Sleep(PAUSE_FIRST_SECONDS)
+                yield from self.measure_all(now if self.check_at else deadline)
                 self.check_at = now + CHECK_SECONDS
-                self.regions.rank()
             release()
-        if address:
-            yield from self.settings_of(address, deadline)
+        settings = (yield from self.settings_of(address, deadline)) if address else {}
+        # Other URLs than shoal:// may be proxies, which the client must not pass.
+        if self.pin and settings.get("confined") and not self.regions.reaches(settings["regions"]):
+            yield from self.find_nodes(address.split("/")[0], settings["regions"], deadline)
+
+    def find_nodes(self, keyspace: str, area: Sequence[str], deadline: float) -> Call[None]:
+        """Adds the nodes of a confined keyspace to the URLs. Other nodes name them when they refuse a listing, which carries no data."""
+        release = yield from hold("urls", deadline)
+        try:
+            if not self.regions.reaches(area):
+                try:
+                    yield from self.request(Request("GET", f"/v1/data/{keyspace}/", {"limit": 1}), deadline, bool)
+                except ShoalError as error:
+                    self.urls = [*dict.fromkeys([*self.urls, *(f"https://{host}" for host in error.problem.get("addresses", []))])]
+                yield from self.measure_all(deadline)
+        finally:
+            release()
+
+    def measure_all(self, deadline: float) -> Call[None]:
+        """Measures the nodes that have never responded. Waits for them for at most half of the time that is left."""
+        now, pending = time.monotonic(), {*range(len(self.urls))} - {*self.regions.measured}
+        for node in [*pending]:
+            yield Start(self.measure(node, pending))
+        while pending and time.monotonic() < min(now + MEASURE_SECONDS, (now + deadline) / 2):
+            yield Sleep(PAUSE_FIRST_SECONDS)
+        self.regions.rank()
 
     def measure(self, node: int, pending: set[int]) -> Call[None]:
         """Notes the region and the round trip of a node. The first of two requests opens the connection."""
@@ -251,9 +274,11 @@ class Cluster:
     def request(self, request: Request, deadline: float, read: Callable[[Any], T], may_be_stored: bool = False) -> Call[T]:
         """Sends a request to one node after the other, until an `attempt` succeeds."""
         failed: list[int] = []
-        was_located = self.regions.are_named
-        if not request.lease_seconds:
-            yield from self.locate(request.address, deadline)
+        try:
+            if not request.lease_seconds:
+                yield from self.locate(request.address, deadline)
+        except ShoalError as refusal:
+            raise (UnknownOutcome(str(refusal)) if may_be_stored else refusal) from None
         error = ShoalError("timeout", "no response before the deadline")
         while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
@@ -272,9 +297,6 @@ class Cluster:
                 seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
             result = failure or (yield from self.attempt(request, node, seconds, read))
             release()
-            if self.regions.are_named and not was_located and request.address and request.repeat == "reads":
-                # The client's first response has named a region, which may not be the right one.
-                return (yield from self.request(request, deadline, read))
             if not isinstance(result, Failure):
                 self.regions.served(node, failed)
                 return result
@@ -283,6 +305,10 @@ class Cluster:
             failed.append(node)
             error, failures_count = failure.error, len(failed)
             self.regions.note(request.address, error.problem, is_write=False)
+            if error.code == "wrong_region" and request.address:
+                # The keyspace has moved. Further attempts follow it, and the next call fetches its settings.
+                name = request.address.split("/")[0]
+                self.settings[name] = 0, {**self.settings.get(name, (0, {}))[1], "regions": error.problem["regions"], "confined": True}
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
             if error.code in UNMET or request.can_fall_back and error.code == "unavailable":
                 raise error
@@ -312,10 +338,14 @@ class Cluster:
             self.regions.are_named = True
         if failure := Failure.of(response):
             return failure
+        if self.regions.are_named is None:
+            self.regions.are_named = False
         try:
             document = decode_json(response.content)
             if request.path.startswith("query/") and not document["complete"]:
                 return Failure(ShoalError("limit", "a row is too large to be read"))
+            if self.regions.are_named and request.path == "batch" and all(one.get("code") in UNSERVED for one in document):
+                return Failure(error_of(document[0]))
             if context := response.headers.get("Shoal-Context"):
                 document = {**document, "context": context}
                 self.regions.note(request.address, document, request.repeat != "reads")
@@ -328,10 +358,12 @@ class Cluster:
         name = path.split("/")[0]
         if self.settings.get(name, (0, {}))[0] <= time.monotonic():
             release = yield from hold(f"keyspaces/{name}", deadline)
-            if self.settings.get(name, (0, {}))[0] <= time.monotonic():
-                keyspace = yield from self.request(Request("GET", f"keyspaces/{name}"), deadline, Keyspace.of)
-                self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, keyspace.settings)
-            release()
+            try:
+                if self.settings.get(name, (0, {}))[0] <= time.monotonic():
+                    keyspace = yield from self.request(Request("GET", f"keyspaces/{name}"), deadline, Keyspace.of)
+                    self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, keyspace.settings)
+            finally:
+                release()
         return self.settings[name][1]
 
     def write(self, request: Request, deadline: float) -> Call[Written]:

@@ -8,10 +8,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import itemgetter
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
+from ._batch import send_batch
 from ._binding import method
-from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, error_of, hold, is_retryable
+from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, hold, is_retryable
 from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, check_after, each, encode_json
 from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
@@ -19,7 +20,6 @@ from ._pages import Pages, key_range, scanning
 from ._queries import Queries
 from ._regions import Level
 
-T = TypeVar("T")
 Conflict = Literal["siblings", "lww", "delete_wins"]
 Quorum = Literal["strict", "sloppy"]
 
@@ -229,7 +229,7 @@ class Methods(Queries):
     def get_many(self, addresses: Sequence[Address | str], *, level: Level | None = None) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
         items = [{"at": at, "get": True, **self._cluster.regions.own_write(at, "context")} for at in map(Address.path_of, addresses)]
-        return self._batch(items, "reads", lambda one: Entry.of_response(one.get("record", one)), level=level)
+        return send_batch(self._cluster, items, "reads", lambda one: Entry.of_response(one.get("record", one)), {"level": level})
 
     @method
     def apply_many(
@@ -241,7 +241,7 @@ class Methods(Queries):
         """
         items = [{"at": Address.path_of(address), **operation._members()} for address, operation in operations]
         deadline = self._cluster.deadline()
-        results = yield from self._batch(items, "counts_again", _written, w, level)
+        results = yield from send_batch(self._cluster, items, "counts_again", _written, {"w": w, "level": level})
         for at, result in enumerate(results):
             if isinstance(result, Written) and result.version is not None:
                 # The write is stored, also if the size of its majority cannot be fetched.
@@ -296,7 +296,7 @@ class Methods(Queries):
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
-            results = yield from self._batch(items, "counts_again", _written, w, level)
+            results = yield from send_batch(self._cluster, items, "counts_again", _written, {"w": w, "level": level})
             refused = [(item, result) for item, result in zip(items, results) if isinstance(result, ShoalError)]
             if len(refused) < len(items):
                 deadline = self._cluster.deadline()
@@ -369,25 +369,6 @@ class Methods(Queries):
         """Returns a read that includes this client's latest write, in any region."""
         path = Address.path_of(address)
         return Request("GET", f"data/{path}", parameters, self._cluster.regions.own_write(path, "Shoal-Context"))
-
-    def _batch(
-        self,
-        items: list[Json],
-        repeat: Literal["reads", "counts_again"],
-        read: Callable[[Json], T],
-        w: int | None = None,
-        level: Level | None = None,
-    ) -> Call[list[T | ShoalError]]:
-        def read_all(responses: list[Json]) -> list[T | ShoalError]:
-            for item, one in zip(items, responses, strict=True):
-                self._cluster.regions.note(item["at"], one, repeat != "reads")
-            successes = (None, "not_found") if repeat == "reads" else (None,)
-            return [read(one) if one.get("code") in successes else error_of(one) for one in responses]
-
-        if not items:
-            return []
-        request = Request("POST", "batch", {"w": w, "level": level}, body=encode_json(items), repeat=repeat, first_address=items[0]["at"])
-        return (yield from self._cluster.request(request, self._cluster.deadline(), read_all))
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")

@@ -34,8 +34,8 @@ class Regions:
 
     def __init__(self, preferred: str | None, failover: bool) -> None:
         self.preferred, self.failover = preferred, failover
-        #: False until the application or a node names a region.
-        self.are_named = preferred is not None
+        #: Whether the application or a node has named a region; `None` until a node has responded.
+        self.are_named = True if preferred else None
         #: By node: its region and its round trip in seconds.
         self.measured: dict[int, tuple[str, float]] = {}
         self.ranking: dict[str, None] = {preferred: None} if preferred else {}
@@ -45,6 +45,10 @@ class Regions:
     def of(self, node: int) -> str:
         """Returns the region of a node; empty if it is unknown."""
         return self.measured.get(node, ("", 0))[0]
+
+    def reaches(self, area: Sequence[str]) -> bool:
+        """Returns whether a node in one of these regions has responded."""
+        return any(region in area for region, _ in self.measured.copy().values())
 
     def rank(self) -> None:
         """Orders the regions that were measured. Without failover, a new one comes last."""
