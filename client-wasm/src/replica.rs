@@ -36,6 +36,7 @@ use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceInfo, Row, Ses
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, RequestId};
 use shoal_protocol::object::{Operation, ValidationError};
+use shoal_protocol::region::Level;
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Day, Hlc, Instant, Now, WallTime};
 
@@ -179,6 +180,8 @@ pub struct LocalWrite {
     pub operation: Operation,
     /// The state that the write replaces or removes.
     pub basis: Basis,
+    /// The regions that must acknowledge the write; `None` for the keyspace's setting.
+    pub level: Option<Level>,
 }
 
 /// The state that the writer of an operation had read. Open writes of this replica always count as read.

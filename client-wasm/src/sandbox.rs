@@ -387,7 +387,7 @@ mod tests {
         let place = Place { keyspace: KeyspaceId(1), collection: "list".into(), key: "milk".into() };
         for (tab, by) in [(0, 2), (1, 3)] {
             let operation = Operation::CounterAdd { by };
-            let write = LocalWrite { id: WriteId(1), place: place.clone(), operation, basis: Basis::Now };
+            let write = LocalWrite { id: WriteId(1), place: place.clone(), operation, basis: Basis::Now, level: None };
             rig.act(tab, |tab, out| tab.write(NOW, write, out));
         }
 

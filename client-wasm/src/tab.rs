@@ -6,17 +6,19 @@
 //! the replica sends its open writes again on the next one; other open requests fail with `ConnectionLost`.
 //! Source: docs/decisions/0022, 0024.
 
+mod residency;
 mod subscriptions;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientResponse, DataRequest, Get, OperateOnCopy, Write};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Object;
 use shoal_protocol::region::Level;
 use shoal_protocol::time::{Instant, Now};
 
+use self::residency::Residency;
 use self::subscriptions::Subscription;
 pub use self::subscriptions::SubscriptionState;
 use crate::conversation::{BrowserRequest, Conversation, Heard, KeyspaceQuery};
@@ -28,8 +30,6 @@ use crate::replica::{Witness, WriteId};
 /// The client of the leading tab, which acts for all tabs.
 #[derive(Debug)]
 pub struct Tab {
-    /// The level of writes and of single reads; `None` for that of their keyspace.
-    pub level: Option<Level>,
     replica: Replica,
     conversation: Option<Conversation>,
     is_welcome: bool,
@@ -44,6 +44,7 @@ pub struct Tab {
     has_subscription_failed: bool,
     /// `Forbidden` responses that wait for `confirm_refusal`, each with its number.
     refusals: Vec<(u64, RequestId, RequestError)>,
+    residency: Residency,
 }
 
 /// One task for the host. Actions must be performed in order.
@@ -86,6 +87,25 @@ pub enum Action {
         query: QueryId,
         response: Result<QueryResult, QueryError>,
     },
+}
+
+impl Action {
+    /// Returns the regions that the action's error names: the one without a quorum, or those of a confined keyspace.
+    #[must_use]
+    pub fn regions(&self) -> &[String] {
+        if let Self::Delayed(error)
+        | Self::Subscription(_, SubscriptionState::Failed(QueryError::Refused(error)))
+        | Self::Responded { response: Err(QueryError::Refused(error)), .. } = self
+        {
+            if let RequestError::Unavailable { region, .. } = error {
+                return region.as_slice();
+            }
+            if let RequestError::WrongRegion { regions, .. } = error {
+                return regions;
+            }
+        }
+        &[]
+    }
 }
 
 /// Id of a query, unique among those of all tabs.
@@ -162,7 +182,6 @@ impl Tab {
             }
         }
         Ok(Self {
-            level: None,
             replica,
             conversation: None,
             is_welcome: false,
@@ -173,6 +192,7 @@ impl Tab {
             queries_count: 0,
             has_subscription_failed: false,
             refusals: Vec::new(),
+            residency: Residency::default(),
         })
     }
 
@@ -225,6 +245,7 @@ impl Tab {
                     self.welcomed_at = now;
                     self.handle(now, Input::Time(welcome.wall), out);
                     out.push(Action::Welcomed(welcome.node));
+                    self.enter_region(welcome.region, out);
                     self.handle(now, Input::Connected(welcome.session), out);
                 }
                 // The access token has expired. The next connection uses a new one and sends the request again.
@@ -266,6 +287,7 @@ impl Tab {
         response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
+        let response = self.residency.on_response(request, response);
         if let Err(RequestError::KeyspaceGone { id }) = response {
             self.look_for_successor(id, out);
         }
@@ -330,8 +352,8 @@ impl Tab {
     }
 
     /// Reads an object from the node. A later write to it replaces the state that was read.
-    pub fn fetch(&mut self, query: QueryId, place: Place, out: &mut Vec<Action>) {
-        let get = Get { place: place.clone(), r: None, min_ctx: self.replica.own_write(&place), level: self.level };
+    pub fn fetch(&mut self, query: QueryId, place: Place, level: Option<Level>, out: &mut Vec<Action>) {
+        let get = Get { place: place.clone(), r: None, min_ctx: self.replica.own_write(&place), level };
         self.send_request(RequestPurpose::Object(query, place), BrowserRequest::Data(DataRequest::Get(get)), out);
     }
 
@@ -343,13 +365,7 @@ impl Tab {
             match effect {
                 Effect::Commit(records) => out.push(Action::Commit(records)),
                 Effect::Keep(witness) => out.push(Action::Keep(witness)),
-                Effect::Send { request, mut body } => {
-                    if let DataRequest::Get(Get { level, .. })
-                    | DataRequest::Write(Write { level, .. })
-                    | DataRequest::OperateOnCopy(OperateOnCopy { level, .. }) = &mut body
-                    {
-                        *level = self.level;
-                    }
+                Effect::Send { request, body } => {
                     self.send(request, BrowserRequest::Data(body), DEADLINE_MS, out);
                 }
                 Effect::Watch { collection, cursor } => self.subscribe(collection, cursor, out),
@@ -409,8 +425,9 @@ impl Tab {
         Some(request)
     }
 
-    fn send(&self, request: RequestId, body: BrowserRequest, deadline_ms: u32, out: &mut Vec<Action>) {
+    fn send(&mut self, request: RequestId, body: BrowserRequest, deadline_ms: u32, out: &mut Vec<Action>) {
         if self.is_welcome {
+            let body = self.withhold(request, body);
             out.push(Action::Send(Conversation::request(request, body, deadline_ms)));
         }
     }
@@ -424,6 +441,7 @@ impl Tab {
     ) {
         if let (RequestPurpose::Object(_, place), Err(error)) = (&purpose, &response)
             && !error.is_retryable()
+            && !matches!(error, RequestError::WrongRegion { .. })
         {
             self.replica.forget_own_write(place);
         }

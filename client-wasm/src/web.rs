@@ -1,7 +1,7 @@
 //! The JavaScript interface of a tab's client.
 //!
 //! Shape: JavaScript calls a method for each event, and gets the actions to perform. They are an array of
-//! arrays, each with an action's name and its arguments. Rust never calls JavaScript back.
+//! arrays, each with an action's name, its arguments, and the regions that its error names. Rust never calls JavaScript back.
 //! Bytes are `Uint8Array`s. All other values are JavaScript strings, which need less code on both sides than
 //! `str`. Objects cross in their canonical encoding, which `npm/src/object.js` reads. A place is an
 //! array of keyspace, collection and key. Keyspaces are identified by name, so a page continues with the new
@@ -75,11 +75,6 @@ impl Engine {
         })
     }
 
-    /// Sets the level of requests: 1 is `local`, 2 `global`, 3 `each`, and 0 that of their keyspace.
-    pub fn level(&mut self, number: usize) {
-        self.tab.level = [Level::Local, Level::Global, Level::Each].get(number.wrapping_sub(1)).copied();
-    }
-
     /// Reports an open connection. `token` is the access token, if there is one.
     pub fn opened(&mut self, token: JsValue) -> Array {
         self.act(|tab, now, out| tab.opened(now, token.as_string(), out))
@@ -146,13 +141,13 @@ impl Engine {
         Ok(self.act(|tab, _, out| tab.look_up(query as u64, name, out)))
     }
 
-    /// Reads an object from the node.
+    /// Reads an object from the node. The number of a level may follow the key.
     ///
     /// # Errors
     /// The keyspace was never looked up.
     pub fn fetch(&mut self, query: f64, place: Array) -> Result<Array, JsValue> {
-        let place = self.place(&place)?;
-        Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, out)))
+        let (level, place) = (level_in(&place), self.place(&place)?);
+        Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, level, out)))
     }
 
     /// Starts to hold a collection offline, or stops that.
@@ -169,11 +164,12 @@ impl Engine {
     /// the form of its argument, the argument, and, if the write is based on a reading, the context of that
     /// reading, and the expiry that a value keeps. The argument of a patch is an array of parts, each an operation, a form,
     /// an argument, a path and an expiry. The form `document` makes a patch a whole write, and a delete that of a document.
+    /// `place` is as for `fetch`.
     ///
     /// # Errors
     /// The operation is invalid, or the keyspace was never looked up.
     pub fn write(&mut self, id: f64, place: Array, path: Array, change: Array) -> Result<Array, JsValue> {
-        let place = self.place(&place)?;
+        let (level, place) = (level_in(&place), self.place(&place)?);
         let is_lww = self.conflict(place.keyspace).is_lww();
         let [what, form] = texts(&change);
         let is_patch = OperationKind::from_browser_name(&what) == Some(OperationKind::Patch);
@@ -196,7 +192,7 @@ impl Engine {
         } else {
             context.map_or(Basis::Now, Basis::Reading)
         };
-        let write = LocalWrite { id: WriteId(id as u64), place, operation, basis };
+        let write = LocalWrite { id: WriteId(id as u64), place, operation, basis, level };
         Ok(self.act(|tab, now, out| tab.write(now, write, out)))
     }
 
@@ -326,7 +322,15 @@ impl Engine {
     fn act(&mut self, act: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) -> Array {
         let mut actions = std::mem::take(&mut self.loading);
         act(&mut self.tab, now(), &mut actions);
-        actions.into_iter().filter_map(|action| self.action_array(action)).collect()
+        let convert = |action: Action| {
+            let regions = action.regions().to_vec();
+            let parts = self.action_array(action)?;
+            for region in &regions {
+                parts.push(&JsValue::from_str(region));
+            }
+            Some(parts)
+        };
+        actions.into_iter().filter_map(convert).collect()
     }
 
     /// Converts an action for JavaScript. `None`: the action concerns a name that is not UTF-8, or a dropped
@@ -397,6 +401,11 @@ impl Engine {
 
 fn now() -> Now {
     Now { instant: Instant((monotonic() * 1e3) as u64), wall: WallTime(wall() as u64) }
+}
+
+/// Reads the level after a place: 1 is `local`, 2 `global`, and 3 `each`.
+fn level_in(place: &Array) -> Option<Level> {
+    [Level::Local, Level::Global, Level::Each].get((place.get(3).as_f64()? as usize).wrapping_sub(1)).copied()
 }
 
 fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {

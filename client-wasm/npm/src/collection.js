@@ -21,6 +21,7 @@ const remoteRow = (access) => ({ collection, context, ...row }) => ({ ...row, ..
 export class Source extends Observable {
   #access;
   #form;
+  #levels = new Map();
   #lives = new Map();
   #collected = new FinalizationRegistry((id) => this.#lives.get(id)?.deref() || this.#lives.delete(id));
 
@@ -53,6 +54,11 @@ export class Source extends Observable {
     await until(() => rows.isComplete || rows.refusal, signal).finally(stop);
     if (!rows.isComplete) throw rows.refusal;
     return this;
+  }
+
+  level(name) {
+    if (!this.#levels.has(name)) this.#levels.set(name, new this.constructor(this.#access.atLevel(name), this.#form.schema));
+    return this.#levels.get(name);
   }
 
   release() {
@@ -107,7 +113,8 @@ export class Source extends Observable {
   }
 
   async #mustAsk({ signal, fromNodes } = {}) {
-    const { rows, until, isOffline } = this.#access;
+    const { rows, until, isOffline, asksNodes } = this.#access;
+    fromNodes ||= asksNodes;
     await until(() => fromNodes || (rows.isTold && (rows.isComplete || !rows.isKept || rows.error || isOffline())), signal);
     return fromNodes || !rows.isComplete;
   }

@@ -24,6 +24,7 @@ export class Connection {
   #options;
   #owner;
   link = null;
+  isLeaving = false;
   #isWelcome = false;
   // Number of the attempt to connect that counts. All earlier ones were given up.
   #attempt = 0;
@@ -98,24 +99,24 @@ export class Connection {
     for (const done of this.#waiting.splice(0)) done();
   }
 
-  // Notes that the node has failed a request that another node may serve.
-  troubled(code, message) {
-    if (code === 'wrong_region' && this.#regions.refused(message)) return this.#leaveSoon();
+  // Notes that the node has failed a request that another node may serve. `regions` are those that the error names.
+  troubled(code, regions) {
+    if (code === 'wrong_region' && this.#regions.refused(regions)) return this.#leaveSoon();
     const now = performance.now();
     if (now - this.#trouble.last > CALM_MS) this.#trouble = { since: now, patience: PATIENCE_MS[0] };
     const { since, patience } = Object.assign(this.#trouble, { last: now });
     if (now - since < patience || this.#cluster.nodes.length < 2) return;
     this.#trouble = { last: now, since: now, patience: Math.min(4 * patience, PATIENCE_MS[1]) };
-    // Another node of the region has not done better. Moving does not help if the message names another region as missing.
-    const [, missing = this.#regions.current] = /region `(.*?)`/.exec(message) ?? [];
+    // Another node of the region has not done better. Moving does not help if the error names another region as missing.
+    const [missing = this.#regions.current] = regions;
     if (patience > PATIENCE_MS[0] && missing === this.#regions.current) this.#regions.leave();
     this.#leaveSoon();
   }
 
   // Not at once, because the owner is still performing the actions of this link.
   #leaveSoon() {
-    const attempt = this.#attempt;
-    queueMicrotask(() => attempt === this.#attempt && this.leave());
+    this.isLeaving = true;
+    queueMicrotask(() => this.isLeaving && this.leave());
   }
 
   // Ends the link or the attempt to open it, and tries again after a pause; at another node if there is one.
@@ -145,7 +146,7 @@ export class Connection {
     clearTimeout(this.#timer);
     this.link?.close();
     this.link = null;
-    this.#isWelcome = false;
+    this.#isWelcome = this.isLeaving = false;
   }
 
   async #connect(given) {

@@ -23,16 +23,16 @@ const unsent = ({ code, message }) => ({ code: code ?? 'bad_request', detail: me
 const clients = new WeakMap();
 
 export function versioned(db, address) {
-  const { urls, token, check } = db.http;
+  const { urls, token, check, routeOf } = db.http;
   if (urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
-  if (!clients.has(db)) clients.set(db, new Nodes(urls, token, check));
+  if (!clients.has(db)) clients.set(db, new Nodes(urls, token, check, routeOf));
   return new Versioned(clients.get(db), address);
 }
 
 export const lock = (db, address, options) => acquire(versioned(db, address), options, db.http.closed);
 
 export class Nodes {
-  #urls;
+  #routeOf;
   #token;
   #check;
   #node = 0;
@@ -41,9 +41,9 @@ export class Nodes {
   // By address: the exact value of the last read, if it has long numbers.
   #digits = new Map();
 
-  // `check` throws if no call may begin now.
-  constructor(urls, token, check) {
-    this.#urls = urls;
+  // `check` throws if no call may begin now. `routeOf(keyspace)` resolves to the URLs that may get its data.
+  constructor(urls, token, check, routeOf = () => urls) {
+    this.#routeOf = routeOf;
     this.#token = token;
     this.#check = check;
   }
@@ -69,11 +69,12 @@ export class Nodes {
   async request(operation, { skip = 0, signal } = {}) {
     // A lease does not depend on the connection of the replica, which has only one node.
     if (!operation.renew && !operation.release) this.#check();
+    const urls = await this.#routeOf(decodeURIComponent(operation.at.split('/')[0]), signal);
     const deadline = performance.now() + CALL_MS;
     let mayBeStored = false;
     for (let failures = 1, node = this.#node + skip; ; failures++, node++) {
       signal?.throwIfAborted();
-      const result = await this.#send(operation, node).catch(unsent);
+      const result = await this.#send(operation, urls[node % urls.length]).catch(unsent);
       if (!result.code || result.code === 'not_found' || UNMET.includes(result.code)) this.#node = node;
       if (!result.code || result.code === 'not_found') return result;
 
@@ -87,14 +88,14 @@ export class Nodes {
 
       if (isRestamped) operation.idempotency_key = result.idempotency_key;
       if (this.#node === node) this.#node++;
-      if (failures >= this.#urls.length || result.quota === 'rate') await sleep(result.retry_after_ms ?? PAUSE_MS);
+      if (failures >= urls.length || result.quota === 'rate') await sleep(result.retry_after_ms ?? PAUSE_MS);
     }
   }
 
   // The address is in the body, because a URL cannot have the parts `.` and `..`.
   async #send(operation, node) {
     const token = typeof this.#token === 'function' ? await this.#token() : this.#token;
-    const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, this.#urls[node % this.#urls.length]);
+    const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, node);
     const headers = token ? { authorization: `Bearer ${token}` } : {};
     const request = { method: 'POST', headers, body: stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
     try {

@@ -24,6 +24,7 @@ export class Documents extends Source {
 
   constructor(access, schema) {
     super(access, {
+      schema,
       local: (key, reading) => this.#verdict(key, reading).document,
       remote: ({ key, value, lifetime }) => {
         this.#note(key, lifetime && viewOf(lifetime));
@@ -57,7 +58,7 @@ export class Documents extends Source {
   async get(id, options) {
     const reading = await this.#access.read(checkKey(id), options?.signal).catch((error) => {
       // A document that was inserted here is known without its collection.
-      if (error.code === 'not_available_offline' && this.source.get(id)) return this.source.get(id);
+      if (error.code === 'not_available_offline' && !this.#access.asksNodes && this.source.get(id)) return this.source.get(id);
       throw error;
     });
     this.#note(id, reading.view);

@@ -80,17 +80,18 @@ export async function request(options, path, signal, ...rest) {
 }
 
 // Asks one node after the other, until one responds or refuses for good. That one moves to the front of `urls`.
-async function askEach({ urls, token }, path, signal, method, content, more) {
+// `route` has the nodes to ask, if not all.
+async function askEach({ urls, token, route = urls }, path, signal, method, content, more) {
   const text = await token();
   const headers = { ...more, ...(text && { authorization: `Bearer ${text}` }) };
   let error = new ShoalError('offline', 'no node responds');
-  for (const url of [...urls]) {
+  for (const url of [...route]) {
     const within = AbortSignal.any([AbortSignal.timeout(RESPONSE_TIMEOUT_MS), ...(signal ? [signal] : [])]);
     const response = await fetch(new URL(`/v1/${path}`, url), { method, headers, body: stringify(content), signal: within }).catch(() => {});
     const body = await response?.text().then(parseWithDigits).catch(() => {});
     signal?.throwIfAborted();
     if (response?.status === 204) return;
-    if (body) urls.unshift(...urls.splice(urls.indexOf(url), 1));
+    if (body && urls.includes(url)) urls.unshift(...urls.splice(urls.indexOf(url), 1));
     if (body && response.ok) return body;
     if (body?.code) error = new ShoalError(body.code, body.detail, body);
     if (!error.retryable || body?.quota === 'rate') break;

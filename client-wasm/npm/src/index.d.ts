@@ -44,12 +44,12 @@ export interface Options {
   account?: { readonly iss?: string; readonly sub: string } | string | null;
   /** With `memory`, nothing is kept when the page closes. */
   storage?: 'browser' | 'memory';
-  /** The region to use instead of the nearest one. All tabs share one connection, so give each the same `region`, `failover` and `level`. */
+  /** The region to use instead of the nearest one. All tabs share one connection, so give each the same `region` and `failover`. */
   region?: string;
   /** With `false`, the client works offline while its region fails, instead of moving to another one. */
   failover?: boolean;
   /** The regions that `acked`, reads from a node and queries wait for, instead of the keyspace's level. */
-  level?: 'local' | 'global' | 'each';
+  level?: Level;
   /** `auto` uses WebTransport, or a WebSocket if that does not respond within 1.5 s. */
   transport?: 'auto' | 'webtransport' | 'websocket';
   /**
@@ -88,6 +88,9 @@ export interface Observable<T> extends AsyncIterable<T> {
   /** Yields the current state, and then each new one. It may skip intermediate states, but never the last one. */
   watch(options?: { signal?: AbortSignal }): AsyncGenerator<T, void>;
 }
+
+/** The regions in which a request needs its quorum: the client's, most, or all of the keyspace's. */
+export type Level = 'local' | 'global' | 'each';
 
 export interface Status {
   readonly state: 'connecting' | 'online' | 'offline' | 'closed';
@@ -425,6 +428,11 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
    * of keys that have arrived. Fails if it is `forbidden` or `gone`. It waits through errors that may pass, which `error` shows.
    */
   loaded(options?: { signal?: AbortSignal; onProgress?: (keys: number) => void }): Promise<this>;
+  /**
+   * Returns this collection with another level: `await orders.level('each').insert(order).acked`. At `global` and `each`, `get`,
+   * `find`, `count` and `aggregate` ask the nodes even if the collection is kept here. Live results have no level.
+   */
+  level(level: Level): this;
   /**
    * Stops keeping the collection for this tab. The browser deletes its copy, unless another open tab keeps it.
    * Writes that wait are still sent.

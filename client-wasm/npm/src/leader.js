@@ -8,7 +8,6 @@
 import { Connection } from './connection.js';
 import { nextTask } from './observable.js';
 import { Parking } from './parking.js';
-import { LEVELS } from './regions.js';
 
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
@@ -63,7 +62,6 @@ export class Leader {
   // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)` and `resign()`. `options`: urls, transport, token.
   constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
-    if (options.level) engine.level(LEVELS.indexOf(options.level));
     this.#store = store;
     this.#term = term;
     this.#parking = new Parking(JSON.parse(engine.keyspaces()), {
@@ -157,11 +155,11 @@ export class Leader {
     this.#write(write);
   }
 
-  #write({ id, keyspace, collection, key, path, what, form, text, context, expiresAt }) {
+  #write({ id, keyspace, collection, key, path, what, form, text, context, expiresAt, level }) {
     this.#connection.requested();
     if (what === 'retry') return this.#retry(id, text);
     try {
-      this.#perform(this.#engine.write(id, [keyspace, collection, key], path, [what, form, text, context, expiresAt]));
+      this.#perform(this.#engine.write(id, [keyspace, collection, key, level], path, [what, form, text, context, expiresAt]));
     } catch ([code, message]) {
       this.resolved(id, 'failed', code, message);
     }
@@ -382,9 +380,9 @@ export class Leader {
     this.#connection.checkToken(() => this.#perform(this.#engine.confirmRefusal(number)));
   }
 
-  delayed(code, text) {
+  delayed(code, text, ...regions) {
     this.#problems.write = text;
-    if (CUT_OFF.includes(code)) this.#connection.troubled(code, text);
+    if (CUT_OFF.includes(code)) this.#connection.troubled(code, regions);
   }
 
   changed(keyspace, name, key) {
@@ -401,14 +399,14 @@ export class Leader {
   }
 
   subscription(...state) {
-    const [keyspace, name, code, text] = state;
+    const [keyspace, name, code, text, ...regions] = state;
     const id = JSON.stringify([keyspace, name]);
     if (this.#subscriptions.get(id)?.[2] !== code) this.#changed.subscriptions.push(state);
     this.#subscriptions.set(id, state);
     if (code === 'forbidden') this.#parking.wait(keyspace, name, true);
     // The message quotes the stable name of the limit (`RequestError::Limit`).
     const isFull = code === 'overloaded' || (code === 'limit' && text.includes('`watches`'));
-    if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled(code, text);
+    if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled(code, regions);
     if (!text || text.startsWith('quota `rate`')) return;
     // The state first, so that the caller of `sync` finds it.
     this.#report();
@@ -428,8 +426,12 @@ export class Leader {
     this.#term.tell(resolved);
   }
 
-  responded(requestId, code, text) {
-    if (code === 'wrong_region') this.#connection.troubled(code, text);
+  responded(requestId, code, text, ...regions) {
+    if (CUT_OFF.includes(code) && regions[0]) {
+      this.#connection.troubled(code, regions);
+      // The tab then repeats the read on the next link.
+      if (this.#connection.isLeaving) code = 'offline';
+    }
     // Not at once, because the other actions of this call come first.
     if (this.#parking.isOwn(requestId)) queueMicrotask(() => this.#isStopped || this.#parking.responded(requestId, code, text));
     // The tab may have asked for a keyspace, so the response includes all keyspaces.

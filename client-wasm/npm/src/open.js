@@ -6,7 +6,7 @@ import { ShoalError } from './errors.js';
 import { originsOf } from './http.js';
 import { isText } from './json.js';
 import { load } from './module.js';
-import { LEVELS } from './regions.js';
+import { levelNumber } from './regions.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore, openStore } from './store.js';
 import { claims, tokensOf } from './token.js';
@@ -15,7 +15,7 @@ export function open(options = {}) {
   const { nodes = globalThis.location?.origin, storage, wasm, signal, region, failover, level, transport, webSocket = globalThis.WebSocket } = options;
   const urls = originsOf(nodes);
   if (urls.length === 0) throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
-  if (!LEVELS.includes(level)) throw new ShoalError('config', '`level` must be local, global or each');
+  levelNumber(level);
   signal?.throwIfAborted();
 
   const { token, account: given = isText(token) ? { sub: token.slice(-8), ...claims(token) } : undefined } = options;

@@ -4,7 +4,7 @@
 // engine decides (`leader.js`). Handles read from the mirror at once, and write through it. Types and their
 // documentation: index.d.ts.
 
-import { collections, keyspaces, originsOf, pathOf, request } from './http.js';
+import { collections, keyspaces, pathOf, request } from './http.js';
 import { Engine } from './engine.js';
 import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
@@ -17,6 +17,7 @@ import { addresses, isSameCluster } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
+import { levelNumber, router } from './regions.js';
 import { stashOf } from './stash.js';
 import { recall, remember } from './store.js';
 import { Tabs } from './tabs.js';
@@ -81,6 +82,7 @@ export class Shoal extends Observable {
     };
     // Also for `consistent.js`.
     this.http = { urls: [], token: options.token, check, closed: this.#closed.signal };
+    this.http.routeOf = router(this.http, this.#saved, options.failover);
     this.outbox = new Outbox(this, (text) => this.#write({ what: 'retry', text }), (entry) => this.#tabs?.say({ type: 'discard', entry }));
     this.#groups = groupsOf({
       shoal: this,
@@ -149,11 +151,7 @@ export class Shoal extends Observable {
     // The stored addresses may be those of a cluster that this page does not mean.
     if (this.#hasNewNodes()) this.#saved.cluster = { ...cluster, nodes: [] };
     const urls = [...this.#options.urls, ...addresses(this.#saved.cluster)].map((url) => new URL(url).origin);
-    const all = [...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls])];
-    // Queries go to the region of the connection, which has this browser's writes.
-    const far = originsOf(addresses({ nodes: cluster.nodes.filter(({ region }) => cluster.region && region !== cluster.region) }));
-    const [first, last] = [false, true].map((is) => all.filter((url) => far.includes(url) === is));
-    this.http.urls.splice(0, Infinity, ...first, ...(this.#options.failover === false ? [] : last));
+    this.http.urls.splice(0, Infinity, ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]));
     this.#tell({ user });
   }
 
@@ -189,7 +187,11 @@ export class Shoal extends Observable {
   }
 
   // Returns what the collections, documents and handles of one path need of the client.
-  #access(path) {
+  #access(path, ownLevel) {
+    const levelName = ownLevel ?? this.#options.level;
+    const level = levelNumber(levelName);
+    // The copy in this browser follows only one region.
+    const asksNodes = levelNumber(ownLevel) > 1;
     const [, keyspace, name] = /^([^/]*)\/?(.*)/s.exec(checkName(path));
     const rows = this.#mirror.collection(keyspace, name);
     rows.path = path;
@@ -200,9 +202,10 @@ export class Shoal extends Observable {
       if (!isSo() && this.#failure) throw this.#failure;
     };
     return {
-      path, name, rows, reading, hold, until,
+      path, name, rows, reading, hold, until, asksNodes,
       client: this,
-      ask: this.#ask(keyspace, name),
+      atLevel: (level) => this.#access(path, level),
+      ask: this.#ask(keyspace, name, levelName),
       isOffline: () => this.#status.state === 'offline',
       keep: async (isKept) => {
         rows.isKept = isKept;
@@ -215,9 +218,9 @@ export class Shoal extends Observable {
       },
       read: async (key, signal) => {
         await until(() => rows.isTold, signal);
-        if (rows.isComplete) return reading(key);
+        if (rows.isComplete && !asksNodes) return reading(key);
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
-        const fetched = new Reading(await this.#request('fetch', [keyspace, name, key], signal));
+        const fetched = new Reading(await this.#request('fetch', [keyspace, name, key, level], signal));
         rows.fetched.set(key, fetched);
         rows.digits.delete(key);
         return fetched;
@@ -226,7 +229,7 @@ export class Shoal extends Observable {
       // not replace.
       write: (change, check) => {
         const { context } = reading(change.key) ?? rows.fetched.get(change.key) ?? {};
-        const write = { keyspace, collection: name, path: [], context, conflict: this.#keyspaces.get(keyspace)?.conflict, ...change };
+        const write = { keyspace, collection: name, path: [], context, level, conflict: this.#keyspaces.get(keyspace)?.conflict, ...change };
         const kept = (text, path) => {
           const read = [reading(write.key), rows.fetched.get(write.key)].map((one) => exactAt(one?.view, path));
           return withDigits(text, [read, !rows.isComplete && memberAt(rows.digits.get(write.key), path)]);
@@ -340,12 +343,12 @@ export class Shoal extends Observable {
   }
 
   // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
-  #ask = (keyspace, collection) => async (query, signal) => {
+  #ask = (keyspace, collection, level) => async (query, signal) => {
     const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have the collection');
     try {
       this.http.check();
-      const path = pathOf('query', keyspace, ...(collection ? [collection] : [])) + (this.#options.level ? `?level=${this.#options.level}` : '');
-      return await (this.#options.query?.(keyspace, collection, query) ?? request(this.http, path, signal, 'POST', query));
+      const path = pathOf('query', keyspace, ...(collection ? [collection] : [])) + (level ? `?level=${level}` : '');
+      return await (this.#options.query?.(keyspace, collection, query) ?? request({ ...this.http, route: await this.http.routeOf(keyspace, signal) }, path, signal, 'POST', query));
     } catch (error) {
       throw error?.code === 'offline' ? offline : error;
     }

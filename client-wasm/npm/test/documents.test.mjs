@@ -267,3 +267,15 @@ test('`id` works in conditions and as the order, and each cursor leads back', as
     }
   }
 });
+
+test('reads at a level above `local` ask the nodes, also for a kept collection', async () => {
+  const [here] = await both('levels');
+  await here.level('each').insert({ id, n: 1 }).acked;
+  assert.deepEqual(await here.level('global').get(id), { id, n: 1 });
+  assert.throws(() => here.level('all'), { code: 'config' });
+  await ada.offline();
+  assert.equal(await here.level('local').count(), 1);
+  await assert.rejects(here.level('each').count(), { code: 'not_available_offline' });
+  await assert.rejects(here.level('each').get(id), { code: 'not_available_offline' });
+  await ada.online();
+});

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Regions } from '../src/regions.js';
+import { Regions, router } from '../src/regions.js';
 
 function world(t, options) {
   const down = new Set();
@@ -50,7 +50,21 @@ test('without failover a page stays in the named region', async (t) => {
 test('a page moves to the region of a confined keyspace, and stays there', async (t) => {
   const { regions, dial, check } = world(t);
   await dial();
-  assert.ok(regions.refused('connect to a node in region `ap`'));
+  assert.ok(regions.refused(['ap']));
   assert.equal(await dial(), 'ap');
   for (let count = 0; count < 8; count++) assert.equal(await check(), false);
+});
+
+test('HTTP requests prefer the region of the connection, and stay in that of a confined keyspace', async (t) => {
+  const nodes = ['us', 'eu', 'ap'].map((region) => ({ region, websocket: [`ws://${region}`] }));
+  t.mock.method(globalThis, 'fetch', async ({ pathname }) => Response.json({ nodes, regions: ['eu'], confined: pathname.endsWith('/patients') }));
+  const [http, saved] = [{ urls: ['http://us'], token() {} }, { cluster: { nodes: [] } }];
+  const routeOf = router(http, saved);
+  assert.deepEqual(await routeOf('patients'), ['http://eu']);
+
+  saved.cluster = { nodes, region: 'ap' };
+  http.urls.push('http://eu', 'http://ap');
+  assert.deepEqual(await routeOf('patients'), ['http://eu']);
+  assert.deepEqual(await routeOf('shop'), ['http://ap', 'http://us', 'http://eu']);
+  assert.deepEqual(await router(http, saved, false)('shop'), ['http://ap']);
 });

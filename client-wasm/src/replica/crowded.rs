@@ -90,6 +90,6 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
         seen: removes.then(|| seen.object.context().encode().into()),
         contexts: seen.proofs.sealed(),
         offline,
-        level: None,
+        level: entry.level,
     }
 }

@@ -8,6 +8,7 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{BindError, Object, OfflineWrite, Operation, Path};
+use shoal_protocol::region::Level;
 use shoal_protocol::time::Hlc;
 
 use super::WriteId;
@@ -41,6 +42,9 @@ pub(super) struct Entry {
     /// Whether nodes have refused every attempt, the last one for a quota. So a reload does not put the entry in doubt, and
     /// it outlives its session. The next attempt waits until this is durably false.
     pub(super) is_unstored: bool,
+    /// As in `LocalWrite`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) level: Option<Level>,
 }
 
 /// How far an entry is.

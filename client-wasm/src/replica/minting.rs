@@ -137,7 +137,7 @@ impl Minter {
         entry.forget_lifetimes(&mut seen.object);
         let observed = Observed { object: std::mem::take(&mut seen.object), contexts: seen.proofs.sealed() };
         let Entry { place, operation, hlc, .. } = entry;
-        let intent = Intent { place, spec, operation, observed: &observed, w: None, quorum: None, level: None };
+        let intent = Intent { place, spec, operation, observed: &observed, w: None, quorum: None, level: entry.level };
         // Between concurrent values, the time of writing decides, not the time of binding. But a date in the future
         // is from a clock that was set wrongly, and a node would refuse it. Later writes must follow the new date.
         let plausible = |hlc: Hlc| if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc };

@@ -192,6 +192,7 @@ impl Outbox {
         let combined = waits.and_then(|id| {
             let earlier = self.entries.get(&id).filter(|earlier| earlier.writes.len() < COMBINED_MAX)?;
             let operation = combined(&earlier.operation, &entry.operation)
+                .filter(|_| earlier.level == entry.level)
                 .filter(|_| earlier.reads == entry.reads && earlier.changes == entry.changes)?;
             let mut seen = earlier.seen.clone();
             seen.merge(&entry.seen);
@@ -382,6 +383,7 @@ impl Outbox {
             let before = later.bytes_count();
             entry.writes.extend_from_slice(&later.writes);
             later.writes = entry.writes;
+            later.level = later.level.max(entry.level);
             later.changes.append(&mut entry.changes);
             self.bytes_count = self.bytes_count + later.bytes_count() - before;
         }

@@ -206,7 +206,7 @@ impl Replica {
             let body = if let Some(bound) = entry.bound() {
                 DataRequest::Write(bound.request_with_fallback(self.delivery.is_written_online(id)))
             } else if entry.is_unread() {
-                DataRequest::Get(Get { place: entry.place.clone(), r: None, min_ctx: None, level: None })
+                DataRequest::Get(Get { place: entry.place.clone(), r: None, min_ctx: None, level: entry.level })
             } else {
                 let operate = crowded::request(entry, self.delivery.is_written_online(id));
                 self.freeze(&operate.place);

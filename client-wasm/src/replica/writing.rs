@@ -47,12 +47,13 @@ impl Replica {
         place.keyspace =
             self.keyspaces().find(|info| info.name == entry.keyspace).map_or(place.keyspace, |info| info.id);
         let basis = if entry.reads.is_some() { Basis::Document(None) } else { Basis::Now };
-        self.write(now, LocalWrite { id, place, operation: entry.operation.clone(), basis }, Some(failed), out);
+        let write = LocalWrite { id, place, operation: entry.operation.clone(), basis, level: entry.level };
+        self.write(now, write, Some(failed), out);
     }
 
     /// Checks a write and adds it to the outbox.
     fn take(&mut self, now: Now, write: LocalWrite, is_retry: bool) -> Result<EntryId, WriteError> {
-        let LocalWrite { id, place, mut operation, basis } = write;
+        let LocalWrite { id, place, mut operation, basis, level } = write;
         let unknown = WriteError::UnknownKeyspace { keyspace: place.keyspace };
         let info = self.keyspace(place.keyspace).ok_or(unknown)?;
         let (keyspace, spec) = (info.name.clone(), info.spec);
@@ -113,6 +114,7 @@ impl Replica {
             writes: vec![id],
             keyspace,
             is_unstored: false,
+            level,
         };
         let preview = self.outbox.preview(&entry).map_err(invalid)?;
         // If the key has no capacity for this session, the write falls back.

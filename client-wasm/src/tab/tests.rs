@@ -1,6 +1,7 @@
 //! Tests of a tab; the test plays the node, frame by frame.
 
 mod listing;
+mod regions;
 mod tokens;
 
 use bytes::BytesMut;
@@ -242,7 +243,7 @@ fn a_query_without_a_response_fails_with_its_connection() {
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.look_up(5, KeyspaceName::new("more").unwrap(), out));
     rig.act(|tab, out| tab.closed(now(), out));
-    rig.act(|tab, out| tab.fetch(6, place("a"), out));
+    rig.act(|tab, out| tab.fetch(6, place("a"), None, out));
     for query in [5, 6] {
         assert!(rig.told.contains(&Action::Responded { query, response: Err(QueryError::ConnectionLost) }));
     }
@@ -253,7 +254,7 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
     // `false`: the write comes from another tab, which has not read the key.
     for has_read in [true, false] {
         let mut rig = Rig::new();
-        rig.act(|tab, out| tab.fetch(5, place("a"), out));
+        rig.act(|tab, out| tab.fetch(5, place("a"), None, out));
         let context = EncodedContext(Bytes::from_static(b"sealed"));
         rig.respond(ClientResponse::Got(Got {
             object: object(3).encode(),
@@ -268,7 +269,7 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
         });
         let basis = if has_read { Basis::Reading(read.unwrap()) } else { Basis::Now };
         let operation = Operation::Replace { value: Value::json("4") };
-        let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis };
+        let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis, level: None };
         rig.act(|tab, out| tab.write(now(), write, out));
         let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else { panic!("{:?}", rig.in_flight) };
         let removed: Context = Object::decode(&sent.delta).unwrap().context().clone();
@@ -281,7 +282,7 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
 fn dropped() -> Rig {
     let mut rig = Rig::holding();
     let operation = Operation::CounterAdd { by: 4 };
-    let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now };
+    let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(now(), write, out));
     let gone = || Err(RequestError::KeyspaceGone { id: KeyspaceId(1) });
     assert!(matches!(rig.respond_with(gone()), Data(DataRequest::Watch(_))));
@@ -316,7 +317,7 @@ fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_response()
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
     let operation = Operation::CounterAdd { by: 4 };
-    let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now };
+    let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(now(), write, out));
     let successor = KeyspaceInfo { id: KeyspaceId(2), ..keyspace() };
     rig.act(|tab, out| tab.handle(now(), Input::Keyspace(successor), out));
@@ -356,7 +357,7 @@ fn a_node_that_has_not_heard_of_a_keyspace_yet_changes_nothing() {
 /// Writes a register while the browser's clock shows `wall`.
 fn write_at(rig: &mut Rig, wall: WallTime) {
     let operation = Operation::Replace { value: Value::json("4") };
-    let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis: Basis::Now };
+    let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(Now { wall, ..now() }, write, out));
 }
 
@@ -429,7 +430,8 @@ fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
 #[test]
 fn a_witness_that_the_last_page_did_not_store_is_stored_on_loading() {
     let mut rig = Rig::new();
-    let write = LocalWrite { id: WriteId(1), place: place("a"), operation: Operation::Enable, basis: Basis::Now };
+    let write =
+        LocalWrite { id: WriteId(1), place: place("a"), operation: Operation::Enable, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(now(), write, out));
 
     let mut actions = Vec::new();

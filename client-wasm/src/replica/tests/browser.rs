@@ -96,7 +96,7 @@ impl Browser {
     pub(super) fn write_on(&mut self, place: &Place, operation: Operation, basis: Basis) -> WriteId {
         self.last_write += 1;
         let id = WriteId(self.last_write);
-        self.give(Input::Write(LocalWrite { id, place: place.clone(), operation, basis }));
+        self.give(Input::Write(LocalWrite { id, place: place.clone(), operation, basis, level: None }));
         id
     }
 

@@ -9,7 +9,7 @@ use super::*;
 impl Rig {
     /// Writes a key, and acknowledges that before the open request of the subscription. Returns the delta.
     fn write_acked(&mut self, id: WriteId, key: &'static str, operation: Operation) -> Object {
-        let write = LocalWrite { id, place: place(key), operation, basis: Basis::Now };
+        let write = LocalWrite { id, place: place(key), operation, basis: Basis::Now, level: None };
         self.act(|tab, out| tab.write(now(), write, out));
         self.in_flight.reverse();
         let (context, delta) = (EncodedContext(Bytes::from_static(b"sealed")), Bytes::new());
@@ -86,6 +86,6 @@ fn an_own_write_stays_visible_in_a_region_that_lacks_it() {
     rig.show(&Object::default());
     assert_eq!(rig.view("b"), written);
 
-    rig.act(|tab, out| tab.fetch(5, place("b"), out));
+    rig.act(|tab, out| tab.fetch(5, place("b"), None, out));
     assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some()));
 }

@@ -148,7 +148,7 @@ impl BrowserLedger {
             told: Promise::Nothing,
         });
         let basis = if is_document { Basis::Document(None) } else { Basis::Now };
-        Some(LocalWrite { id, place: record.place.clone(), operation, basis })
+        Some(LocalWrite { id, place: record.place.clone(), operation, basis, level: None })
     }
 
     /// Records an outcome. Returns the name under which it is counted.
