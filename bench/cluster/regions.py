@@ -14,7 +14,7 @@ import time
 
 from measuring import builds_ratios
 from servers import ROOT, fail, table
-from world import REGIONS, ready, repeating, request, together, until, world
+from world import REGIONS, metered_network, ready, repeating, request, together, until, world
 
 OF_CORRECTNESS = {3, 6, 7, 8, 9}
 # From eu.
@@ -33,25 +33,33 @@ def goals(text):
 
 def regions(binary, goal=(), scale=1.0, against=None, simulator=None):
     options, missed = Options(binary, lambda amount: math.ceil(amount * scale), against, simulator), set()
+    unfinished = []
     if 10 in goal and not against:
         fail("goal 10 needs --against PROGRAM")
     for number in goal or GOALS:
         print(f"\ngoal {number}: {GOALS[number].__name__.replace('_', ' ')}" + (f", at scale {scale}" if scale != 1 else ""), flush=True)
-        lines = []
+        lines, began = [], time.monotonic()
         try:
             for what, figure, most in GOALS[number](options):
                 is_met = most is None or figure <= most
                 lines.append([what, round(figure, 2), "-" if most is None else most, "" if is_met else "MISSED"])
                 missed |= set() if is_met else {number}
+        except SystemExit as failure:
+            # A number comes from a signal.
+            if not isinstance(failure.code, str):
+                raise
+            print(failure.code)
+            unfinished.append(number)
         finally:
             table(["MEASURE", "FIGURE", "AT MOST", ""], lines)
-    if missed & OF_CORRECTNESS:
-        fail(f"missed goals of correctness: {sorted(missed & OF_CORRECTNESS)}")
+            print(f"took {time.monotonic() - began:.0f} s", flush=True)
+    if unfinished or missed & OF_CORRECTNESS:
+        fail(f"missed goals of correctness: {sorted(missed & OF_CORRECTNESS)}; unfinished goals: {unfinished}")
 
 
 def local_latency(options):
     # A low, fixed rate, because all regions share this machine's processors.
-    load = lambda cluster: cluster.bench("--rate", 200, "--keys", 2_000, "--seconds", options.scaled(10))
+    load = lambda cluster, *more: cluster.bench(*more, "--rate", 200, "--keys", 2_000, "--seconds", options.scaled(10))
     with world(options.binary, ()) as cluster:
         alone = load(cluster)
 
@@ -65,11 +73,12 @@ def local_latency(options):
         cluster.sync()
         yield from compared("connected", load(cluster))
         cluster.dev("delay", "ap", "500ms")
-        yield from compared("ap is slow", load(cluster))
+        yield from compared("ap is slow", load(cluster, "--filled"))
         cluster.dev("isolate", "ap")
-        yield from compared("ap is cut off", load(cluster))
+        yield from compared("ap is cut off", load(cluster, "--filled"))
         cluster.dev("heal")
-        yield from compared("ap returns", load(cluster))
+        until("ap is back", lambda: all(member["linked"] for member in cluster.run("status")[0]["members"] if member["region"] == "ap"))
+        yield from compared("ap returns", load(cluster, "--filled"))
 
 
 def far_latency(options):
@@ -82,7 +91,7 @@ def far_latency(options):
         }
         for name, (needed_ms, *load) in loads.items():
             for op, phase in cluster.bench(*load, "--clients", 4, "--keys", 16, "--seconds", options.scaled(10)).items():
-                yield f"{name} {op}: p50 over {needed_ms} ms", phase["latency_us"]["p50"] / 1000 / needed_ms, 1.2
+                yield f"{name} {op}: p50 over {needed_ms} ms", at_least_one(phase["latency_us"]["p50"] / 1000 / needed_ms), 1.2
                 yield f"{name} {op}: failed requests", phase["errors"], 0
         creates = [succeeded(request(cluster.nodes[0], "PUT", f"/v1/data/locks/{key}", 1, {"If-None-Match": "*"})) for key in range(30)]
         yield f"conditional create: p50 over {NEAR_MS} ms", statistics.median(one.ended - one.began for one in creates) * 1000 / NEAR_MS, 2.2
@@ -97,13 +106,10 @@ def writes_in_a_split(options):
         phases = together(lambda region: add(region, "--sessionless", "--count", count, "--seconds", 1500, "--clients", 32), REGIONS)
         yield f"writes short of {count} in a region", count - min(phase["count"] for phase in phases), 0
 
-        # These writes have a session, without which a client cannot repeat one.
         for region in REGIONS:
-            with repeating(lambda region: add(region, "--rate", 200, "--seconds", 10), [region]) as more:
+            with repeating(lambda load: add(region, *load, "--clients", 8, "--seconds", 10), [["--sessionless"], []]) as more:
                 for node in cluster.nodes_in(region):
-                    cluster.dev("stop", node.name)
-                    cluster.dev("start", node.name)
-                    ready(node)
+                    cluster.restart(node)
             phases += more
         yield "failed requests", sum(phase["errors"] for phase in phases), 0
 
@@ -117,46 +123,59 @@ def writes_in_a_split(options):
 
 def far_bytes(options):
     count = options.scaled(3_000)
-    with world(options.binary) as cluster:
+    with metered_network() as meter, world(options.binary) as cluster:
         cluster.create("grows", "--regions", "eu,us")
         cluster.sync()
+        write = lambda prefix: fill(cluster.nodes_in("eu"), prefix, count)
 
-        def copies(to, before):
+        def copies(what, regions, most, work):
+            meters = [(to, meter(cluster.nodes_outside(to), cluster.nodes_in(to)), cluster.sent_bytes(to)) for to in regions]
+            work()
             # The proof of `sync` has its own traffic, which counts.
             cluster.sync()
-            return [(cluster.sent_bytes(region) - sent) / (count * VALUE_BYTES) for region, sent in zip(to, before)]
+            for to, crossed, before in meters:
+                yield f"{what}: copies to {to}", at_least_one(crossed() / (count * VALUE_BYTES)), most
+                yield f"{what}: the same by the nodes' metric", (cluster.sent_bytes(to) - before) / (count * VALUE_BYTES), None
 
-        before = [cluster.sent_bytes("us"), cluster.sent_bytes("ap")]
-        fill(cluster, "cache/first", count)
-        yield "copies for each other region", max(copies(["us", "ap"], before)), 1.15
+        yield from copies("connected", ["us", "ap"], 1.15, lambda: write("cache/first"))
 
         cluster.dev("isolate", "ap")
-        fill(cluster, "cache/missed", count)
-        before = [cluster.sent_bytes("ap")]
-        cluster.dev("heal")
-        yield "copies after a split", *copies(["ap"], before), 1.5
+        write("cache/missed")
+        yield from copies("after a split", ["ap"], 1.5, lambda: cluster.dev("heal"))
 
-        fill(cluster, "grows/old", count)
+        write("grows/old")
         cluster.sync()
-        before = [cluster.sent_bytes("ap")]
-        cluster.run("keyspace", "set", "grows", "--regions", "eu,us,ap", "--wait")
-        yield "copies for a new region", *copies(["ap"], before), 1.5
+        yield from copies("new region", ["ap"], 1.5, lambda: cluster.run("keyspace", "set", "grows", "--regions", "eu,us,ap", "--wait"))
 
 
 def lag(options):
     with world(options.binary) as cluster:
-        load = lambda seconds: cluster.bench("--mix", "put", "--rate", 1000, "--keys", 10**7, "--filled", "--seconds", options.scaled(seconds))["put"]
+        numbers, p99 = itertools.count(), lambda values: sorted(values)[len(values) * 99 // 100]
+
+        def load(state, seconds):
+            count = 1000 * seconds
+            phase = cluster.bench("--mix", "put", "--rate", 1000, "--clients", 256, "--keys", 2 * count, "--filled", "--seconds", seconds)["put"]
+            return f"{state}: percent of {count} writes that were not served", 100 - 100 * phase["count"] / count, 1
+
+        def crossing_seconds(node):
+            path, reader = f"/v1/data/cache/probe-{next(numbers)}", random.choice(cluster.nodes_in("ap"))
+            written = succeeded(request(node, "PUT", path, 1))
+            until("a write has crossed", lambda: request(reader, "GET", path).status == 200, 0.05)
+            return time.monotonic() - written.ended
+
         cluster.sync()
-        with repeating(lambda node: cluster.metric("lag_seconds", nodes=[node]), cluster.nodes_in("eu"), 0.25) as samples:
-            load(60)
-        lags = sorted(math.inf if math.isnan(one) else one for sample in samples for one in sample)
-        yield "p99 of the lag in s", lags[len(lags) * 99 // 100], 1
+        writers, reported = cluster.nodes_in("eu"), lambda node: cluster.metric("lag_seconds", nodes=[node])
+        with repeating(crossing_seconds, writers, 0.25) as crossings, repeating(reported, writers, 0.5) as samples:
+            yield load("connected", options.scaled(60))
+        yield "p99 of the seconds until ap shows a write of eu", p99(crossings), 1
+        yield "p99 of the lag by the nodes' metric", p99([math.inf if math.isnan(one) else one for sample in samples for one in sample]), 1
 
         cluster.dev("isolate", "ap")
-        missed, began = load(600)["count"], time.monotonic()
+        yield load("split", options.scaled(600))
+        began = time.monotonic()
         cluster.dev("heal")
         cluster.sync()
-        yield f"seconds until all are equal, after {missed} writes in a split", time.monotonic() - began, 120
+        yield "seconds until all are equal", time.monotonic() - began, 120
 
 
 def changes_of_regions(options):
@@ -164,6 +183,8 @@ def changes_of_regions(options):
         cluster.create("shop", "--regions", "eu,us")
         # The keys of acknowledged writes, by level and region.
         acked, numbers = {(level, region): [] for level in ("local", "each") for region in REGIONS}, itertools.count()
+        # The keys that were begun between the last sync and the wipe.
+        unsynced = set()
         get = lambda node, key: request(node, "GET", f"/v1/data/shop/{key}").status
 
         def step(level):
@@ -180,6 +201,7 @@ def changes_of_regions(options):
 
         def wipe():
             cluster.kill("ap")
+            unsynced.update(range(first_key, next(numbers)))
             for node in cluster.nodes_in("ap"):
                 cluster.dev("wipe", node.name)
             together(ready, cluster.nodes_in("ap"))
@@ -190,9 +212,10 @@ def changes_of_regions(options):
         def remove():
             cluster.run("region", "remove", "us", "--wait")
             cluster.kill("us")
-            cluster.nodes = [node for node in cluster.nodes if node.region != "us"]
+            cluster.nodes = cluster.nodes_outside("us")
 
         for change in (add, wipe, remove):
+            first_key = next(numbers)
             with repeating(step, ["local", "each", "each"], 0.05) as reads:
                 until("writes are acknowledged and read", lambda: reads.count(200) >= options.scaled(200))
                 change()
@@ -203,7 +226,7 @@ def changes_of_regions(options):
             rows = [cluster.run("scan", "shop", region=region) for region in {node.region for node in cluster.nodes}]
             everywhere = set.intersection(*({int(row["key"]) for row in some} for some in rows))
             if change is wipe:
-                kept = [key for key in acked["local", "ap"] if key in everywhere]
+                kept = [key for key in acked["local", "ap"] if key in everywhere or key not in unsynced]
                 yield "wipe: lost `local` writes of the wiped region", len(acked["local", "ap"]) - len(kept), None
                 acked["local", "ap"] = kept
             promised = set().union(*acked.values())
@@ -213,11 +236,11 @@ def changes_of_regions(options):
 def residency(options):
     """Links are encrypted, so this counts their bytes. The simulator of goal 9 looks into each message."""
     marker, count = base64.urlsafe_b64encode(os.urandom(18)).decode(), 2_000
-    with world(options.binary) as cluster:
+    with metered_network() as meter, world(options.binary) as cluster:
         cluster.create("homed", "--regions", "eu", "--quorum", "sloppy")
         cluster.create("confined", "--regions", "eu", "--quorum", "sloppy", "--confined")
         cluster.add("eu")
-        inside, outside, marked = cluster.nodes_in("eu"), cluster.nodes_in("us") + cluster.nodes_in("ap"), set()
+        inside, outside, marked = cluster.nodes_in("eu"), cluster.nodes_outside("eu"), set()
 
         def search():
             for node in [inside[0], *outside]:
@@ -237,27 +260,27 @@ def residency(options):
         for round_, node in enumerate(inside[1:], 1):
             cluster.dev("stop", node.name)
             hints += write(round_)
-        for node in inside[1:]:
-            cluster.dev("start", node.name)
+
+        # Two of four nodes are not ready, but take sloppy writes.
+        cluster.dev("start", inside[1].name)
+        # Gossip and the anti-entropy of other keyspaces count, too, but are far less than one copy.
+        left, stayed = meter(inside, outside), meter(inside, inside)
+        fill(inside[:2], f"confined/{marker}", count)
+        served = sum(request(node, "GET", f"/v1/data/confined/{marker}-0").status != 421 for node in outside)
+        cluster.start(inside[2:])
         together(ready, inside)
         cluster.run("drain", inside[1].name, "--force")
         write("drained")
-        cluster.dev("stop", inside[1].name)
-        cluster.dev("start", inside[1].name)
-        ready(inside[1])
-
-        # The anti-entropy of other keyspaces also counts, but is far less than one copy.
-        sent = lambda: sum(cluster.metric("sent_bytes_total", nodes=inside))
-        before = sent()
-        fill(cluster, f"confined/{marker}", count)
+        cluster.restart(inside[1])
         cluster.run("cluster", "leave", inside[2].name, "--wait")
-        yield "bytes that left eu, over the confined bytes written and moved", (sent() - before) / (count * VALUE_BYTES), 0.2
+        yield "bytes between the nodes of eu, over the confined bytes", at_least_one(stayed() / (count * VALUE_BYTES)), None
+        yield "bytes that left eu, over the confined bytes", left() / (count * VALUE_BYTES), 0.2
 
         search()
         if inside[0] not in marked or hints == 0:
             fail("the check is void: the marker was not found in its own region, or no write went to a fallback")
         yield "outside nodes with the marker in a file", len(marked) - 1, 0
-        yield "outside nodes that do not refuse the confined keyspace", sum(request(node, "GET", "/v1/data/confined/k").status != 421 for node in outside), 0
+        yield "outside nodes that do not refuse the confined keyspace", served, 0
 
 
 def consistent_keys(options):
@@ -270,7 +293,7 @@ def consistent_keys(options):
         def step(client):
             (region, key), adds = client, random.random() < 0.7
             node, path = random.choice(cluster.nodes_in(region)), f"/v1/data/stock/{key}?timeout_ms=3000"
-            return key, adds, request(node, "POST", path, {"add": 1}) if adds else request(node, "GET", path)
+            return client, adds, request(node, "POST", path, {"add": 1}) if adds else request(node, "GET", path)
 
         with repeating(step, list(itertools.product(REGIONS, keys)), 0.1) as history:
             time.sleep(options.scaled(10))
@@ -279,6 +302,8 @@ def consistent_keys(options):
             lost_at = time.monotonic()
             time.sleep(12 + options.scaled(18))
 
+        # A request to a dead node has no unknown outcome, and must not excuse a wrong number.
+        history = [(key, adds, response) for (region, key), adds, response in history if region != "eu" or response.began < lost_at or response.status]
         histories = [[(adds, response) for of, adds, response in history if of == key] for key in keys]
         done = sum(response.status == 200 for _, _, response in history)
         yield f"violations of linearizability in {done} operations", sum(map(violations, histories)), 0
@@ -305,6 +330,9 @@ def simulated_histories(options):
     fails = lambda *command: int(subprocess.run(command, cwd=ROOT).returncode != 0)
     simulator = [options.simulator] if options.simulator else ["cargo", "run", *cargo, "--bin", "sim", "--"]
     yield f"whether one of {count} histories fails", fails(*simulator, "0", "--count", str(count), "--regions"), 0
+    for kind in ("--consistent", "--days", "--documents"):
+        few = options.scaled(100)
+        yield f"whether one of {few} with {kind} fails", fails(*simulator, "0", "--count", str(few), "--regions", kind), 0
     if options.simulator:
         print("the mutants were not run: they are tests of shoal-sim")
     else:
@@ -321,10 +349,15 @@ def speed_without_regions(options):
         yield f"{op}: CPU time over the other build's", cpu, 1.03
 
 
-def fill(cluster, prefix, count):
-    """Writes values that cannot be compressed, through the nodes of eu."""
-    for key, node in zip(range(count), itertools.cycle(cluster.nodes_in("eu"))):
+def fill(nodes, prefix, count):
+    """Writes values that cannot be compressed, through these nodes in turn."""
+    for key, node in zip(range(count), itertools.cycle(nodes)):
         succeeded(request(node, "PUT", f"/v1/data/{prefix}-{key}", os.urandom(VALUE_BYTES), {"Content-Type": "application/octet-stream"}))
+
+
+def at_least_one(ratio):
+    """Returns a number of round trips or of copies. With less than one, the wrong thing was measured."""
+    return ratio if ratio >= 0.99 else fail(f"the check is void: a ratio of {ratio:.2f} is impossible")
 
 
 def succeeded(response):

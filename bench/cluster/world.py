@@ -3,7 +3,9 @@
 import collections
 import concurrent.futures
 import contextlib
+import ctypes
 import http.client
+import itertools
 import json
 import os
 import pathlib
@@ -19,6 +21,7 @@ from servers import fail
 REGIONS = ("eu", "us", "ap")
 # The longest that a command or a wait may take.
 PATIENCE_SECONDS = 1800
+CLONE_NEWNET = 0x4000_0000
 
 Node = collections.namedtuple("Node", "name address region")
 Response = collections.namedtuple("Response", "status body began ended")
@@ -31,12 +34,41 @@ def world(binary, regions=REGIONS):
         # Below the ports that the system hands out, and different for concurrent runs.
         base = 10_000 + os.getpid() % 400 * 20
         command = [binary, "dev", "--json", "--data-dir", "nodes", "--restart-after", "never", "--port-base", str(base)]
+        # A node with one event loop sends everything from the port on which it listens.
+        command += ["--processors", "1"]
         command += ["--regions", ",".join(regions)] if regions else []
         with subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
             try:
                 yield World(binary, pathlib.Path(directory), json.loads(process.stdout.readline() or fail("the cluster did not start")))
+            except SystemExit:
+                subprocess.run(["tail", "-n", "8", *sorted(pathlib.Path(directory).glob("nodes/*.log"))], stdin=subprocess.DEVNULL)
+                raise
             finally:
                 process.terminate()
+
+
+@contextlib.contextmanager
+def metered_network():
+    """Enters a new network namespace. Yields `meter(senders, receivers)`, whose result returns the kernel's count of their UDP bytes since."""
+    libc, chains = ctypes.CDLL(None), itertools.count()
+    iptables = lambda *words: subprocess.check_output(["iptables", "--wait", *words], text=True)
+    ports = lambda nodes: ",".join(node.address.split(":")[1] for node in nodes)
+
+    def meter(senders, receivers):
+        chain = f"meter{next(chains)}"
+        iptables("-N", chain)
+        iptables("-A", chain, "-p", "udp", "-m", "multiport", "--dports", ports(receivers))
+        iptables("-A", "OUTPUT", "-p", "udp", "-m", "multiport", "--sports", ports(senders), "-j", chain)
+        return lambda: int(iptables("-nvxL", chain, "1").split()[1])
+
+    with open("/proc/thread-self/ns/net") as outer:
+        if libc.unshare(CLONE_NEWNET) != 0:
+            fail("a network namespace needs root")
+        try:
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            yield meter
+        finally:
+            libc.setns(outer.fileno(), CLONE_NEWNET)
 
 
 class World:
@@ -46,6 +78,9 @@ class World:
 
     def nodes_in(self, region):
         return [node for node in self.nodes if node.region == region]
+
+    def nodes_outside(self, region):
+        return [node for node in self.nodes if node.region != region]
 
     def run(self, *arguments, region=None):
         """Runs a command, which must succeed, in a region or else the first one. Returns its JSON lines."""
@@ -74,6 +109,15 @@ class World:
         self.nodes.append(Node(added["name"], added["address"], region))
         self.settle()
 
+    def restart(self, node):
+        self.dev("stop", node.name)
+        self.start([node])
+
+    def start(self, nodes):
+        for node in nodes:
+            self.dev("start", node.name)
+        together(ready, nodes)
+
     def kill(self, region):
         """Kills all nodes of a region at once."""
         for node in json.loads((self.directory / "nodes/connect-info").read_text())["nodes"]:
@@ -84,7 +128,7 @@ class World:
         until("one layout is left", lambda: len(self.run("cluster", "status")[0]["active"]) == 1)
 
     def sync(self):
-        self.run("region", "sync")
+        self.run("region", "sync", "--within", PATIENCE_SECONDS // 2)
 
     def metric(self, name, to=r"\w+", nodes=None):
         """Returns the samples of `shoal_region_NAME` from all nodes."""
@@ -108,12 +152,12 @@ def request(node, method, path, value=None, headers=None):
             return Response(0, str(error), began, time.monotonic())
 
 
-def until(what, is_reached):
+def until(what, is_reached, pause=0.25):
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not is_reached():
         if time.monotonic() > deadline:
             fail(f"gave up waiting until {what}")
-        time.sleep(0.25)
+        time.sleep(pause)
 
 
 def ready(node):
