@@ -18,6 +18,12 @@ DEPLOY = pathlib.Path(__file__).resolve().parent
 PROMETHEUS = DEPLOY / "prometheus"
 
 
+def dashboard_panels():
+    """Returns all panels, also those in collapsed rows."""
+    outer = json.loads((DEPLOY / "grafana/shoal.json").read_text())["panels"]
+    return outer + [inner for panel in outer for inner in panel.get("panels", [])]
+
+
 class Files(unittest.TestCase):
     def test_systemd_accepts_the_service_without_warnings(self):
         unit = (DEPLOY / "systemd/shoal.service").read_text()
@@ -36,13 +42,12 @@ class Files(unittest.TestCase):
         self.assertTrue(documents and not missing, missing)
 
     def test_no_panels_of_the_dashboard_overlap(self):
-        boxes = [panel["gridPos"] for panel in json.loads((DEPLOY / "grafana/shoal.json").read_text())["panels"]]
+        boxes = [panel["gridPos"] for panel in dashboard_panels()]
         cells = [(box["x"] + x, box["y"] + y) for box in boxes for x in range(box["w"]) for y in range(box["h"])]
         self.assertEqual(len(cells), len(set(cells)))
 
     def test_prometheus_finds_all_metrics_of_alerts_and_dashboard_in_a_cluster(self):
-        dashboard = json.loads((DEPLOY / "grafana/shoal.json").read_text())
-        panels = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
+        panels = [target["expr"] for panel in dashboard_panels() for target in panel.get("targets", [])]
         panels = [expr.replace("$job", "shoal").replace("$__rate_interval", "1m") for expr in panels]
         metrics = set(re.findall(r"shoal_\w+", " ".join(panels) + (PROMETHEUS / "alerts.yml").read_text()))
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place, "--regions", "eu,us", "--nodes", "3") as shoal:
