@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_client::url::ClusterUrl;
 use shoal_client::{Client, Error};
-use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec};
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus, Status};
 use shoal_protocol::object::Conflict;
 use tokio::time::{Instant, sleep};
 
@@ -81,12 +81,22 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
     let client = Client::builder().deadline(REQUEST_TIMEOUT).access_token(token).connect(url).await?;
     let status = client.status().await?;
     let alive_count = status.members.iter().filter(|member| member.is_reachable()).count();
-    let cluster_count = status.members.iter().filter(|member| member.in_layout).count();
     let alone =
         || (alive_count < nodes_count).then(|| format!("it reaches {alive_count} of {}", plural(nodes_count, "node")));
     // Without a majority, a node that starts can serve only weak and sloppy requests.
-    let is_minority = 2 * nodes_count <= cluster_count;
-    Ok(status.serving.err().filter(|_| !(is_minority && status.serves_relaxed)).or_else(alone))
+    let is_enough = status.serves_relaxed && is_in_minority(&status);
+    Ok(status.serving.err().filter(|_| !is_enough).or_else(alone))
+}
+
+/// Returns whether a node reaches too few of the members that confirm its directory (docs/design/regions.md#starting-in-a-split).
+fn is_in_minority(status: &Status) -> bool {
+    let own = status.members.iter().find(|member| member.endpoint.node == status.node);
+    let is_near = |member: &MemberStatus| own.is_some_and(|own| own.endpoint.region == member.endpoint.region);
+    let mut voters: Vec<_> = status.members.iter().filter(|member| member.in_layout).collect();
+    if voters.iter().filter(|member| is_near(member)).count() >= 3 {
+        voters.retain(|member| is_near(member));
+    }
+    !voters.is_empty() && 2 * voters.iter().filter(|member| member.is_reachable()).count() <= voters.len()
 }
 
 /// From the start of a process until its node serves.
