@@ -192,7 +192,7 @@ async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -
     let (began, mut note_after) = (Instant::now(), NOTE_PERIOD);
     loop {
         let look = async || Ok((client.regions(Some(request.clone())).await?, client.layouts().await?));
-        let (mut views, layouts) = patiently(look).await?;
+        let (mut views, layouts) = patiently(within.map(|all| all.saturating_sub(began.elapsed())), look).await?;
         views.retain(|view| {
             layouts.nodes.iter().any(|one| one.node == view.node && one.role.is_some() && !one.has_left)
         });

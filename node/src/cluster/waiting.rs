@@ -78,16 +78,19 @@ async fn look(client: &Client) -> Result<(Layouts, Vec<MemberView>, Vec<RepairVi
     let ask = async || {
         Ok((client.layouts().await?, client.member_views().await?, client.repair().await?, client.status().await?))
     };
-    patiently(ask).await.map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
+    patiently(None, ask).await.map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
 }
 
-/// Repeats requests that fail, for as long as a node needs to restart.
-pub(super) async fn patiently<T>(ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
+/// Repeats requests that fail, for as long as a node needs to restart, or for `within` if that is less.
+pub(super) async fn patiently<T>(
+    within: Option<Duration>,
+    ask: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let began = Instant::now();
     loop {
         match ask().await {
             Err(failure)
-                if began.elapsed() < OUTAGE_MAX
+                if began.elapsed() < within.unwrap_or(OUTAGE_MAX).min(OUTAGE_MAX)
                     && !["unauthenticated", "forbidden", "bad_request"].contains(&failure.code()) =>
             {
                 tokio::time::sleep(PAUSE_MAX).await;

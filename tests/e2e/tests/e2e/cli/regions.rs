@@ -27,7 +27,9 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
     let line = "GET /v1/data/app/stats/visits?level=global&timeout_ms=500";
     let (status, response) = http(dev.address(2), line, &[], "").unwrap();
     assert!(matches!(status, 503 | 504) && response.contains("shoal-region: ap"), "{response}");
-    run("region sync --within 0.1 --timeout 3").fails("incomplete", 4);
+    let unsynced = run(&format!("--via {} region sync --within 0.1 --timeout 3", dev.address(0)));
+    unsynced.fails("incomplete", 4);
+    assert!(unsynced.err.contains("a response of n3"), "{unsynced:?}");
 
     run("dev heal").ok();
     run("region sync").ok();
