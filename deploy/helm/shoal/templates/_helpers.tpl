@@ -62,7 +62,7 @@ advertise_peer: $(POD).{{ $ring }}
 region: {{ quote . }}
 {{- end }}
 {{- if .Values.join }}
-# No pod of this release is a seed, so they cannot found a cluster of their own.
+# A new cluster needs all seeds, so the pods of this release cannot found one of their own.
 seeds: {{ join "," .Values.join | quote }}
 {{- else }}
 seeds: {{ range until 3 }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $ring }}{{ end }}
