@@ -225,7 +225,7 @@ async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -
     loop {
         let sent = (step == SyncStep::Walks).then_some(&request);
         let look = async || Ok((client.regions(sent.cloned()).await?, client.layouts().await?));
-        let (mut views, layouts) = patiently(look).await?;
+        let (mut views, layouts) = patiently(within.map(|all| all.saturating_sub(began.elapsed())), look).await?;
         views.retain(|view| {
             layouts.nodes.iter().any(|one| one.node == view.node && one.role.is_some() && !one.has_left)
         });
