@@ -1,17 +1,23 @@
 //! Levels and relays. Nodes 1 to 3 are in eu, 4 to 6 in us, and 7 to 9 in ap.
 
+use shoal_protocol::object::Footprint;
 use shoal_protocol::peer::{ApplyCause, RelayedAck};
 use shoal_protocol::region::Level;
 
 use super::*;
 
 fn world() -> Scene {
-    let region = |n: u64| [("eu", 0), ("us", 80), ("ap", 220)][(n as usize - 1) / 3];
-    let nodes = (1..=9).map(|n| (NodeId(n), NodeRole { region: region(n).0.into(), ..NodeRole::active("z") }));
-    let stores = (1..=9).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+    world_of(9)
+}
+
+/// Creates a cluster whose nodes from 10 on are in eu, too.
+fn world_of(count: u64) -> Scene {
+    let region = |n: u64| [("eu", 0), ("us", 80), ("ap", 220)][(n as usize - 1) / 3 % 3];
+    let nodes = (1..=count).map(|n| (NodeId(n), NodeRole { region: region(n).0.into(), ..NodeRole::active("z") }));
+    let stores = (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
     Scene {
         rings: Rings::new(&[Layout::new(Intent::first(nodes.collect()), stores)], None).unwrap(),
-        alive: (1..=9).map(NodeId).collect(),
+        alive: (1..=count).map(NodeId).collect(),
         far: (4..=9).map(|n| (NodeId(n), Distance::of(Duration::from_millis(region(n).1)))).collect(),
         ..Scene::new()
     }
@@ -43,6 +49,15 @@ fn relay(scene: &mut Scene, region: &str, nodes: &[u64]) {
 
 fn read_at(level: Level) -> DataRequest {
     DataRequest::Get(Get { place: place(), r: None, min_ctx: None, level: Some(level) })
+}
+
+fn scan_at(level: Level) -> DataRequest {
+    let DataRequest::Scan(scan) = scanning::keys(10) else { unreachable!() };
+    DataRequest::Scan(client::Scan { level: Some(level), ..scan })
+}
+
+fn lacks(region: &str, replied: u8) -> RequestError {
+    RequestError::Unavailable { replied, needed: 2, region: Some(region.into()) }
 }
 
 #[test]
@@ -87,10 +102,7 @@ fn a_lost_region_makes_an_open_write_unknown_and_is_named_to_later_requests() {
     }
     assert!(matches!(scene.response, Some(Err(RequestError::Unknown { .. }))));
     scene.start(read_at(Level::Each));
-    assert_eq!(
-        scene.response,
-        Some(Err(RequestError::Unavailable { replied: 0, needed: 2, region: Some("ap".into()) }))
-    );
+    assert_eq!(scene.response, Some(Err(lacks("ap", 0))));
 }
 
 #[test]
@@ -133,4 +145,66 @@ fn a_read_asks_only_the_nearest_regions_that_its_level_needs() {
         scene.wait(60);
         assert_eq!(["eu", "us", "ap"].map(|region| asked(&scene, region).len()), counts, "{level}");
     }
+}
+
+#[test]
+fn scans_and_watches_name_the_region_that_lacks_its_quorum() {
+    let mut scene = world();
+    scene.down(4);
+    scene.down(5);
+    scene.start(scan_at(Level::Each));
+    assert_eq!(scene.response, Some(Err(lacks("us", 1))));
+    scene.down(2);
+    scene.down(3);
+    scene.watch(None);
+    assert_eq!(scene.response, Some(Err(lacks("eu", 1))));
+}
+
+#[test]
+fn the_read_before_a_write_takes_whole_objects_if_only_another_region_could_bind_it() {
+    for (ahead, reads_again) in [(2, false), (4, true)] {
+        let mut scene = world();
+        let DataRequest::Get(get) = read_at(Level::Global) else { unreachable!() };
+        let footprint = Footprint::of(&Operation::MapRemove { field: "f".into() }).unwrap();
+        scene.start(DataRequest::GetPart(Box::new(get), footprint));
+        for node in [1, 2, 4, 5] {
+            let context = if node == ahead { put(1).context().clone() } else { Context::default() };
+            scene.respond(node, scene.state(&Object::of_context(context)));
+        }
+        assert_eq!((scene.response.is_none(), scene.requests.len() > 4), (reads_again, reads_again));
+    }
+}
+
+#[test]
+fn fallbacks_at_home_do_not_admit_a_sloppy_write_that_needs_a_lost_region() {
+    let mut scene = world_of(11);
+    for node in 7..=9 {
+        scene.down(node);
+    }
+    let (level, quorum) = (Some(Level::Each), Some(QuorumMode::Sloppy));
+    scene.start(DataRequest::Write(client::Write { level, quorum, ..bound(put(1).encode()) }));
+    assert_eq!((scene.requests.len(), scene.response), (0, Some(Err(lacks("ap", 0)))));
+}
+
+#[test]
+fn a_relay_whose_view_has_changed_passes_no_acks_on() {
+    let mut scene = world();
+    let (delta, cause, quorum) = (put(1).encode(), ApplyCause::Write, QuorumMode::Strict);
+    let call = scene.call(ReplicaRequest::Relay { place: place(), delta, cause, w: None, quorum });
+    scene.run(|c, cluster, out| c.start_relay(ClusterView { view: ViewId(1), ..cluster }, 0, call, out));
+    scene.respond(1, applied());
+    scene.respond(2, applied());
+    let refusal = said(&PeerResponse::Refused(Refusal::UnknownView));
+    assert!(scene.trace.ends_with(&format!("response {refusal}\n")), "{}", scene.trace);
+}
+
+#[test]
+fn a_read_is_hedged_in_the_region_that_is_slow() {
+    let mut scene = world();
+    scene.start(read_at(Level::Global));
+    for node in [1, 2, 4] {
+        scene.respond(node, scene.state(&put(1)));
+    }
+    scene.wait(200);
+    assert_eq!(["eu", "us", "ap"].map(|region| asked(&scene, region).len()), [2, 3, 0]);
 }

@@ -27,7 +27,9 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
     let line = "GET /v1/data/app/stats/visits?level=global&timeout_ms=500";
     let (status, response) = http(dev.address(2), line, &[], "").unwrap();
     assert!(matches!(status, 503 | 504) && response.contains("shoal-region: ap"), "{response}");
-    run("region sync --within 0.1 --timeout 3").fails("incomplete", 4);
+    let unsynced = run(&format!("--via {} region sync --within 0.1 --timeout 3", dev.address(0)));
+    unsynced.fails("incomplete", 4);
+    assert!(unsynced.err.contains("a response of n3"), "{unsynced:?}");
 
     run("dev heal").ok();
     run("region sync").ok();
@@ -55,6 +57,12 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     assert_eq!(json!([copy["regions"], copy["confined"], copy["level"]]), json!([["eu"], true, "each"]));
 
     run("keyspace set app --regions us").fails("usage", 2);
+    run("keyspace set copy --regions us --level local").fails("usage", 2);
+    run("region add mars").fails("bad_request", 2);
+    run("area set default --regions eu,us").ok();
+    run("region add ap --wait").ok();
+    let app: Value = serde_json::from_str(&run("keyspace show app --json").ok()).unwrap();
+    assert_eq!(app["regions"], json!(["eu", "us", "ap"]));
     run("region remove eu").fails("layout_refused", 5);
     run("keyspace set copy --regions us --wait").ok();
     assert_eq!(run("get copy/users/ada --via-region us").ok(), "1\n");
