@@ -95,7 +95,7 @@ async fn a_batch_of_which_a_region_serves_nothing_moves_to_the_next() {
         cluster.script(node, &[Act::SayForItem(RequestError::Unavailable { replied: 1, needed: 2, region: None })]);
     }
     let mut batch = client.batch();
-    batch.operate(counter.key(), crate::Operation::CounterAdd { by: 1 });
+    batch.operate(counter.key(), Operation::CounterAdd { by: 1 });
     batch.send().await.unwrap().remove(0).unwrap();
     counter.read().await.unwrap();
     assert!(!is_last_in_eu(&cluster));
