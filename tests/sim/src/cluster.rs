@@ -41,6 +41,7 @@ pub mod story;
 mod sweeps;
 pub mod teams;
 pub mod trace;
+mod transactions;
 mod watcher;
 mod workload;
 pub mod world;
@@ -83,6 +84,8 @@ pub struct Options {
     pub documents: bool,
     /// Whether the nodes are in several regions. Their faults replace those of `mix`, and the seed chooses the clients.
     pub regions: bool,
+    /// Whether to play a history of transactions. The seed chooses among `mix`, `regions` and `days`, unless one is set.
+    pub transactions: bool,
     /// A story to play instead of the random events.
     pub story: Option<&'static Story>,
     /// Whether collections and keys are watched.
@@ -116,7 +119,7 @@ pub struct Report {
 #[must_use]
 pub fn run(seed: u64, options: Options) -> Report {
     Rule::break_only(options.mutant.and_then(Mutant::rule));
-    let options = options.with_regional_clients(seed);
+    let options = options.around_transactions(seed).with_regional_clients(seed);
     let mut sim = Sim::new(seed, options);
     sim.play(options);
     sim.check_browsers();
@@ -130,6 +133,30 @@ pub fn run(seed: u64, options: Options) -> Report {
         metrics,
         trace: trace.into_lines(),
     }
+}
+
+impl Scenario {
+    fn of_options(seed: u64, dice: &mut Dice, options: Options) -> Self {
+        let mut scenario = Self::draw(seed, dice, options.steps);
+        if options.regions {
+            scenario.spread(dice, options);
+        } else if options.mix || options.days || options.documents {
+            scenario.mix(dice);
+        }
+        if options.days {
+            scenario.shorten_days(dice);
+        }
+        if options.consistent {
+            scenario.make_consistent();
+            if options.mix {
+                scenario.unmount_two(dice);
+            }
+        }
+        if options.documents {
+            scenario.hold_documents(dice);
+        }
+scenario
+}
 }
 
 /// One history being played.
@@ -152,24 +179,8 @@ struct Sim {
 impl Sim {
     fn new(seed: u64, options: Options) -> Self {
         let mut dice = Dice::new(seed);
-        let mut scenario = Scenario::draw(seed, &mut dice, options.steps);
-        if options.regions {
-            scenario.spread(&mut dice, options);
-        } else if options.mix || options.days || options.documents {
-            scenario.mix(&mut dice);
-        }
-        if options.days {
-            scenario.shorten_days(&mut dice);
-        }
-        if options.consistent {
-            scenario.make_consistent();
-            if options.mix {
-                scenario.unmount_two(&mut dice);
-            }
-        }
-        if options.documents {
-            scenario.hold_documents(&mut dice);
-        }
+        let draw = if options.transactions { Scenario::of_transactions } else { Scenario::of_options };
+        let mut scenario = draw(seed, &mut dice, options);
         if options.workers {
             (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));
         }
@@ -226,7 +237,9 @@ impl Sim {
         for (at, act) in self.scenario.script.clone() {
             self.world.wake(at, Wake::Act(act));
         }
-        if options.documents {
+        if options.transactions {
+            return self.transact(options.days);
+        } else if options.documents {
             return self.query_documents(options.days);
         } else if options.days {
             return self.live_days();

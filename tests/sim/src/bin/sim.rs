@@ -60,6 +60,10 @@ struct Arguments {
     /// `--consistent`, `--days` or `--documents` does.
     #[arg(long, conflicts_with_all = ["mix", "watches", "story", "steps"])]
     regions: bool,
+    /// Let clients run transactions, and check that they are strictly serializable. The seed chooses among `--mix`,
+    /// `--regions` and `--days`, unless one is given.
+    #[arg(long, conflicts_with_all = ["consistent", "documents", "watches", "story"])]
+    transactions: bool,
     /// Let clients watch collections and keys.
     #[arg(long)]
     watches: bool,
@@ -147,6 +151,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         consistent,
         documents,
         regions,
+        transactions,
         watches,
         workers,
         tenants,
@@ -154,7 +159,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     } = *arguments;
     let seed = seed.unwrap_or_default();
     let options =
-        Options { steps, trace, mutant, mix, days, consistent, documents, regions, watches, workers, tenants, story };
+        Options { steps, trace, mutant, mix, days, consistent, documents, regions, transactions, watches, workers, tenants, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

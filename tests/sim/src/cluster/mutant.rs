@@ -59,6 +59,7 @@ impl Mutant {
     /// Returns all mutants.
     pub fn all() -> impl Iterator<Item = Self> {
         let rules = Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
+        let rules = rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain([Rule::ExpiryIsAWrite]);
         Self::OUTSIDE.into_iter().chain(rules.chain(Rule::REGIONS).map(Self::Breaks))
     }
 

@@ -6,6 +6,8 @@
 //! Source: Wing and Gong (1993), "Testing and verifying concurrent objects"; Lowe (2017), "Testing for linearizability".
 //! Units: µs of one clock.
 
+pub(super) mod serial;
+
 use std::collections::BTreeSet;
 
 use shoal_protocol::conditional::{Change, Condition, Outcome, Unmet, Version};
@@ -143,7 +145,7 @@ impl State {
                 Some(Unmet::TooLittle { number })
             }
             Change::Add { by, most: Some(most), .. } if by > 0 && number + by > most => Some(Unmet::TooMuch { number }),
-            Change::Add { .. } | Change::Refence { .. } | Change::Group(_) => None,
+            Change::Add { .. } | Change::Refence { .. } | Change::Group(_) | Change::Step(_) => None,
             Change::Acquire { lease_ms, .. } => {
                 self.lease.map(|(fence, _)| Unmet::Held { fence: fence.least, lease_ms }).or(check(Condition::Absent))
             }
@@ -161,7 +163,7 @@ impl State {
             Change::Delete { .. } | Change::Release { .. } => (None, None),
             Change::Add { by, .. } => (Some(self.number.unwrap_or(0) + by), None),
             Change::Acquire { value, .. } => (Some(number_in(value)), Some((version, lease_end))),
-            Change::Group(_) => return None,
+            Change::Group(_) | Change::Step(_) => return None,
             Change::Refence { .. } => (self.number, self.lease),
             Change::Renew { .. } => (self.number, self.lease.map(|(fence, until)| (fence, until.max(lease_end)))),
         };

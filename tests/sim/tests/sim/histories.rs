@@ -19,6 +19,7 @@ const MIX: Options = Options {
     consistent: false,
     documents: false,
     regions: false,
+    transactions: false,
     watches: false,
     workers: false,
     tenants: false,

@@ -202,7 +202,8 @@ impl World {
         if let Some(tenant) = call.tenant.filter(|_| self.is_timed) {
             self.devices.tenants.insert((epoch, request), tenant);
         }
-        self.send(Parcel { from, to, boot, epoch, request, is_response: false, bytes }, call.stream(), once);
+        let parcel = Parcel { from, to, boot, epoch, request, is_response: false, bytes };
+if let Some(parcel) = self.unless_late(parcel, &call.request) { self.send(parcel, call.stream(), once); }
     }
 
     /// Sends a gossip message. It needs no connection, and is never duplicated.

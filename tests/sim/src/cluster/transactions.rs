@@ -1,0 +1,265 @@
+//! Histories of real nodes in which clients run transactions while all faults happen.
+//!
+//! Shape: the cluster is small, and calls come in bursts, in the middle of which faults begin. With short days, the clients
+//! also delete all keys and pause, so that the next burst meets a purge.
+//! Rules: those of `crate::conditional::transactions`. When the faults have ended, all intents and open records go without any
+//! request, and a transaction on all keys commits. Source: docs/design/transactions.md#simulation.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientCall, KeyspaceLayout, KeyspaceSpec};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Limits, Object, Versioned};
+use shoal_protocol::peer::PeerResponse;
+
+use super::dice::Dice;
+use super::scenario::{COLLECTION, Scenario};
+use super::stage::CONSISTENT;
+use super::world::{ANTI_ENTROPY_PERIOD, ClientMessage, Outcome, client_clock};
+use super::{Options, Sim, faults};
+use crate::conditional::transactions::{ActionList, TransactionLog};
+
+impl Options {
+    /// Lets the seed choose what happens around transactions, unless that is named.
+    pub(super) fn around_transactions(mut self, seed: u64) -> Self {
+        if self.transactions && !(self.mix || self.regions || self.days) {
+            // A prime, because other settings follow the small divisors of the seed.
+            let slot = seed % 101;
+            (self.regions, self.days) = (slot % 4 == 1, slot % 5 == 2);
+            self.workers |= slot % 11 == 3;
+        }
+        self.consistent |= self.transactions;
+        self
+    }
+}
+
+impl Scenario {
+    /// Draws a small cluster with the faults of the mix or of regions, and two consistent keyspaces.
+    pub(super) fn of_transactions(seed: u64, dice: &mut Dice, options: Options) -> Self {
+        let (hosts_max, grows) = (dice.pick(&[4, 4, 4, 5]), dice.percent(40));
+        let mut scenario = loop {
+            let mut drawn = Self::draw(seed, dice, None);
+            if options.regions {
+                drawn.spread(dice, options);
+            } else {
+                drawn.mix(dice);
+            }
+            if drawn.hosts() <= hosts_max && (options.regions || grows == (drawn.newcomers > 0)) {
+                break drawn;
+            }
+        };
+
+        scenario.keyspaces.truncate(2);
+        for (_, spec) in &mut scenario.keyspaces {
+            *spec = KeyspaceSpec { layout: spec.layout, ..CONSISTENT };
+        }
+        (scenario.limits, scenario.stores) = (Limits::default(), dice.pick(&[1, 1, 1, 2]));
+        scenario.steps = options.steps.unwrap_or(CALLS_COUNT);
+
+        // Bursts bring further faults. A cluster that never has a majority would test nothing.
+        scenario.faults.from_start = false;
+        scenario.faults.pause_ms = if options.days { (2_000, 8_000) } else { (500, 4_000) };
+        scenario.faults.lasts_ms = dice.pick(&[(50, 500), (300, 2_500)]);
+        if options.days {
+            scenario.tombstone_gc.day_ms = DAY_MS as usize;
+            for at in scenario.planned_times() {
+                *at *= 2;
+            }
+        }
+        scenario
+    }
+}
+
+impl Sim {
+    /// Lets the clients work, and checks their responses.
+    pub(super) fn transact(&mut self, has_days: bool) {
+        let log = TransactionLog::new(|key| {
+            let space = &self.history.spaces[key % 2];
+            let collection = if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
+            Place { keyspace: space.id, collection: collection.into(), key: format!("key-{key}").into() }
+        });
+        let mut clients = TransactingClients { sim: self, log, in_flight: BTreeMap::new() };
+        clients.work(has_days);
+        clients.end(has_days);
+
+        let log = clients.log;
+        for finding in log.findings() {
+            self.world.find("serializability", finding);
+        }
+        for ending in log.endings() {
+            self.world.count(ending);
+        }
+        self.world.inspect();
+    }
+
+    /// Returns the newest state that an owner of a key stores; `None` unless all respond in time. No proposer learns of it.
+    pub(super) fn newest_state(&mut self, place: &Place, wait: Duration) -> Option<Versioned> {
+        let probes: Vec<_> = self.world.owners(place).into_iter().map(|node| self.world.probe(node, place)).collect();
+        self.run_for(wait);
+        let states = probes.into_iter().map(|probe| {
+            let PeerResponse::State { object, .. } = self.world.probed(probe)? else { return None };
+            Versioned::of(&Object::decode(&object).ok()?)
+        });
+        states.collect::<Option<Vec<_>>>()?.into_iter().max_by_key(|state| state.ballot)
+    }
+}
+
+struct TransactingClients<'a> {
+    sim: &'a mut Sim,
+    log: TransactionLog,
+    /// The call of each attempt that has no response.
+    in_flight: BTreeMap<u64, usize>,
+}
+
+impl TransactingClients<'_> {
+    fn work(&mut self, has_days: bool) {
+        let mut leavers = self.sim.scenario.leavers.clone();
+        for burst in 1..=self.sim.scenario.steps.div_ceil(BURST_CALLS_COUNT) {
+            self.burst();
+            if self.sim.world.dice.percent(30) {
+                leavers.retain(|node| !self.sim.let_any_leave(*node));
+            }
+            if has_days && burst == 4 {
+                self.succeeds(&ActionList::delete_all(), 2);
+                let pause = self.sim.world.dice.millis((DAY_MS, 4 * DAY_MS));
+                self.receive_for(pause);
+            }
+        }
+        if has_days && self.sim.sum("gc_purged_rows") > 0 {
+            self.sim.world.count("rows purged during faults");
+        }
+    }
+
+    /// Sends calls that are a few steps of a transaction apart, and pauses.
+    fn burst(&mut self) {
+        let Scenario { network, storage, ref regions, .. } = self.sim.scenario;
+        let step_us = network.delay_us.1 + storage.write_us.1 + storage.done_us.1;
+        let gap_us_max = if regions.is_empty() { (4 * step_us).min(GAP_US_MAX) } else { GAP_US_MAX };
+        for _ in 0..BURST_CALLS_COUNT {
+            let world = &mut self.sim.world;
+            let call = self.log.draw(&mut world.dice, client_clock(world.now, 0));
+            let gap = world.dice.micros((0, gap_us_max));
+            self.send(call);
+            self.receive_for(gap);
+            if self.sim.is_stormy && self.sim.world.dice.percent(5) {
+                faults::begin(&mut self.sim.world, &self.sim.scenario);
+            }
+        }
+        let pause = self.sim.world.dice.millis((200, 1_200));
+        self.receive_for(pause);
+    }
+
+    fn end(&mut self, has_days: bool) {
+        self.sim.calm();
+        self.receive_all();
+        if !(self.sim.see_leavers_off() && self.sim.wait_until_serving() && self.await_recovery()) {
+            return;
+        }
+        for call in self.log.doubtful() {
+            self.send(call);
+        }
+        self.receive_all();
+        self.demand(&ActionList::read_all());
+        self.demand(&ActionList::delete_all());
+
+        if has_days && self.sim.await_horizon(1) {
+            self.burst();
+            self.demand(&ActionList::read_all());
+        }
+        self.await_recovery();
+    }
+
+    /// Waits until no key has an intent or an open record. Returns whether that happens.
+    fn await_recovery(&mut self) -> bool {
+        let until = self.sim.world.now.max(self.sim.world.repair_deadline) + 3 * ANTI_ENTROPY_PERIOD;
+        for place in &self.log.places {
+            loop {
+                let state = self.sim.newest_state(place, Duration::from_millis(200));
+                if state.as_ref().is_some_and(|state| !state.ledger.has_open_transaction()) {
+                    break;
+                }
+                if self.sim.world.now > until {
+                    self.sim.world.find("recovery", format!("long after the faults stopped, {place:?} is {state:?}"));
+                    return false;
+                }
+                self.sim.world.count("waits for recovery");
+                self.sim.run_for(Duration::from_millis(500));
+            }
+        }
+        true
+    }
+
+    fn demand(&mut self, actions: &ActionList) {
+        if !self.succeeds(actions, TRIES_MAX) {
+            self.sim.world.find("progress", format!("{actions:?} fails, long after the faults stopped"));
+        }
+    }
+
+    fn succeeds(&mut self, actions: &ActionList, tries_count: usize) -> bool {
+        for _ in 0..tries_count {
+            let world = &mut self.sim.world;
+            let call = self.log.begin(&mut world.dice, client_clock(world.now, 0), actions.clone());
+            self.send(call);
+            self.receive_all();
+            if self.log.has_succeeded(call) {
+                return true;
+            }
+            self.receive_for(Duration::from_secs(1));
+        }
+        false
+    }
+
+    /// Sends an attempt to any node. During faults, some deadlines end in the middle of the work.
+    fn send(&mut self, call: usize) {
+        if let Some(node) = self.sim.running_node()
+            && let Some(grant) = self.sim.world.grant_session(self.sim.scenario.clients, node)
+        {
+            let dice = &mut self.sim.world.dice;
+            let deadline = if self.sim.is_stormy && dice.percent(20) { dice.millis((5, 1_000)) } else { DEADLINE };
+            let message = ClientCall { deadline_ms: deadline.as_millis() as u32, request: self.log.attempt(call) };
+            self.in_flight.insert(self.sim.send(node, ClientMessage::Call(grant, Box::new(message))), call);
+        }
+    }
+
+    /// Waits for the attempts in flight. Those without a response stay in doubt.
+    fn receive_all(&mut self) {
+        let until = self.sim.world.now + DEADLINE;
+        while !self.in_flight.is_empty() && self.sim.world.now <= until {
+            self.receive_for(Duration::from_millis(50));
+        }
+        self.in_flight.clear();
+    }
+
+    fn receive_for(&mut self, time: Duration) {
+        let until = self.sim.world.now + time;
+        while self.sim.run_until(until, |sim| !sim.admin.inbox.is_empty()) {
+            for (attempt, outcome) in std::mem::take(&mut self.sim.admin.inbox) {
+                let Some(call) = self.in_flight.remove(&attempt) else { continue };
+                let response = match outcome {
+                    Outcome::Response(response) => response,
+                    Outcome::NotSent => Err(RequestError::Unavailable { replied: 0, needed: 1, region: None }),
+                    Outcome::Lost | Outcome::Welcome(_) => continue,
+                };
+                if let Err(error) = &response {
+                    self.sim.world.count(error.code());
+                }
+                if self.log.on_response(self.sim.world.now, call, response) {
+                    self.send(call);
+                }
+            }
+        }
+    }
+}
+
+/// Calls during the faults. Their bursts take about as long as the planned faults do.
+const CALLS_COUNT: usize = 60;
+const BURST_CALLS_COUNT: usize = 6;
+/// Longest time between two calls of a burst.
+const GAP_US_MAX: u64 = 200_000;
+const DAY_MS: u64 = 2_000;
+/// Enough to wait for a dead coordinator, and then to commit across regions.
+const DEADLINE: Duration = Duration::from_secs(4);
+/// Limit on the calls for one purpose when the faults have ended.
+const TRIES_MAX: usize = 8;
