@@ -155,8 +155,8 @@ impl Scenario {
         if options.documents {
             scenario.hold_documents(dice);
         }
-scenario
-}
+        scenario
+    }
 }
 
 /// One history being played.

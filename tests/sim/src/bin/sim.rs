@@ -158,8 +158,21 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         story,
     } = *arguments;
     let seed = seed.unwrap_or_default();
-    let options =
-        Options { steps, trace, mutant, mix, days, consistent, documents, regions, transactions, watches, workers, tenants, story };
+    let options = Options {
+        steps,
+        trace,
+        mutant,
+        mix,
+        days,
+        consistent,
+        documents,
+        regions,
+        transactions,
+        watches,
+        workers,
+        tenants,
+        story,
+    };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

@@ -3,6 +3,7 @@
 //! Units: virtual time.
 
 mod regions;
+mod transactions;
 
 use std::time::Duration;
 

@@ -281,7 +281,9 @@ impl Model {
                     self.send(Event::Request { from: node, to, request_id, place, request });
                 }
                 ProposerEffect::Respond { to, response } => self.send(Event::Response { attempt: to, response }),
-                ProposerEffect::PendingHandoff(_) | ProposerEffect::ExchangeMetadata { .. } | ProposerEffect::Unsettled { .. } => {}
+                ProposerEffect::PendingHandoff(_)
+                | ProposerEffect::ExchangeMetadata { .. }
+                | ProposerEffect::Unsettled { .. } => {}
             }
         }
     }

@@ -88,7 +88,8 @@ impl TransactionLog {
         };
         if actions.is_plain {
             let KeyAction { place, kind, fence } = action(&actions.accesses[0]);
-            let write = kind.change().cloned().map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
+            let write =
+                kind.change().cloned().map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
             return ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false }));
         }
         let actions = actions.accesses.iter().map(action).collect();
@@ -96,7 +97,12 @@ impl TransactionLog {
     }
 
     /// Takes the response to an attempt. Returns whether the call has a new idempotency key, and is to be sent again.
-    pub(crate) fn on_response(&mut self, now: Instant, call: usize, response: Result<ClientResponse, RequestError>) -> bool {
+    pub(crate) fn on_response(
+        &mut self,
+        now: Instant,
+        call: usize,
+        response: Result<ClientResponse, RequestError>,
+    ) -> bool {
         let call = &mut self.calls[call];
         let outcome = match response {
             Ok(response) => to_outcome(response),
@@ -105,7 +111,9 @@ impl TransactionLog {
                 call.doubtful_count -= usize::from(!error.may_have_happened());
                 if matches!(error, RequestError::IdempotencyKeyReused) {
                     self.faults.push(format!("{call:?} was told: {error}"));
-                } else if let (RequestError::IdempotencyKeyRefused { idempotency_key }, 0) = (error, call.doubtful_count) {
+                } else if let (RequestError::IdempotencyKeyRefused { idempotency_key }, 0) =
+                    (error, call.doubtful_count)
+                {
                     call.idempotency_key = idempotency_key;
                     return true;
                 }
@@ -154,7 +162,9 @@ impl LoggedCall {
     fn admits(&self, outcome: &TransactionOutcome) -> bool {
         let accesses = &self.actions.accesses;
         let is_complete = |(access, result): (&KeyAccess, &ActionResult)| {
-            self.actions.writes() || access.kind != ActionKind::Get || result.value.is_some() == result.version.is_some()
+            self.actions.writes()
+                || access.kind != ActionKind::Get
+                || result.value.is_some() == result.version.is_some()
         };
         let agree = |(one, other): (&ActionResult, &ActionResult)| {
             let values = one.value.as_ref().zip(other.value.as_ref());

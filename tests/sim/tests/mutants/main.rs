@@ -11,6 +11,7 @@ mod gc;
 mod groups;
 mod histories;
 mod stories;
+mod transactions;
 mod walks;
 
 use std::fmt::Debug;

@@ -33,5 +33,6 @@ mod storage;
 mod stories;
 mod sweeps;
 mod traces;
+mod transactions;
 mod walks;
 mod watches;

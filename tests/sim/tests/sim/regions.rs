@@ -9,7 +9,7 @@ use shoal_storage::rules::Rule;
 use shoal_testkit::tier;
 
 /// Checks that a script comes out right with all rules. The release tier also checks that it is wrong without `rule`.
-fn needs(rule: Rule, is_right: impl Fn() -> bool) {
+pub(crate) fn needs(rule: Rule, is_right: impl Fn() -> bool) {
     assert!(is_right(), "the script fails with all rules");
     tier::coverage(|| {
         Rule::break_only(Some(rule));

@@ -203,7 +203,9 @@ impl World {
             self.devices.tenants.insert((epoch, request), tenant);
         }
         let parcel = Parcel { from, to, boot, epoch, request, is_response: false, bytes };
-if let Some(parcel) = self.unless_late(parcel, &call.request) { self.send(parcel, call.stream(), once); }
+        if let Some(parcel) = self.unless_late(parcel, &call.request) {
+            self.send(parcel, call.stream(), once);
+        }
     }
 
     /// Sends a gossip message. It needs no connection, and is never duplicated.

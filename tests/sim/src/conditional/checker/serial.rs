@@ -95,7 +95,9 @@ impl ExpiringState {
         let change = match access.kind.clone() {
             ActionKind::Write(change) => Some(change),
             // A check is refused exactly when such a patch is.
-            ActionKind::Check { condition, filter } => Some(Change::Patch { patch: Value::json("0"), filter, condition }),
+            ActionKind::Check { condition, filter } => {
+                Some(Change::Patch { patch: Value::json("0"), filter, condition })
+            }
             ActionKind::Get => None,
         };
         let mut call = Call { began: operation.began, change, fence: access.fence, response: None };
