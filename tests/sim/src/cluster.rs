@@ -135,30 +135,6 @@ pub fn run(seed: u64, options: Options) -> Report {
     }
 }
 
-impl Scenario {
-    fn of_options(seed: u64, dice: &mut Dice, options: Options) -> Self {
-        let mut scenario = Self::draw(seed, dice, options.steps);
-        if options.regions {
-            scenario.spread(dice, options);
-        } else if options.mix || options.days || options.documents {
-            scenario.mix(dice);
-        }
-        if options.days {
-            scenario.shorten_days(dice);
-        }
-        if options.consistent {
-            scenario.make_consistent();
-            if options.mix {
-                scenario.unmount_two(dice);
-            }
-        }
-        if options.documents {
-            scenario.hold_documents(dice);
-        }
-        scenario
-    }
-}
-
 /// One history being played.
 #[derive(Debug)]
 struct Sim {
@@ -179,8 +155,27 @@ struct Sim {
 impl Sim {
     fn new(seed: u64, options: Options) -> Self {
         let mut dice = Dice::new(seed);
-        let draw = if options.transactions { Scenario::of_transactions } else { Scenario::of_options };
-        let mut scenario = draw(seed, &mut dice, options);
+        let mut scenario = Scenario::draw(seed, &mut dice, options.steps);
+        if options.regions {
+            scenario.spread(&mut dice, options);
+        } else if options.mix || options.days || options.documents {
+            scenario.mix(&mut dice);
+        }
+        if options.days {
+            scenario.shorten_days(&mut dice);
+        }
+        if options.consistent {
+            scenario.make_consistent();
+            if options.mix {
+                scenario.unmount_two(&mut dice);
+            }
+        }
+        if options.documents {
+            scenario.hold_documents(&mut dice);
+        }
+        if options.transactions {
+            scenario = Scenario::of_transactions(seed, &mut dice, options);
+        }
         if options.workers {
             (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));
         }

@@ -77,7 +77,6 @@ pub struct World {
     pub mutant: Option<Mutant>,
     /// The messages between nodes, if a test wants to see them.
     pub overheard: Option<Overheard>,
-    held_proposals: Option<late_steps::HeldProposals>,
     copies: copies::KeyCopies,
     residency: Option<residency::Residency>,
     /// The principal of each client that is no operator.
@@ -213,7 +212,6 @@ impl World {
             metrics: BTreeMap::new(),
             mutant: None,
             overheard: None,
-            held_proposals: None,
             copies: Default::default(),
             residency: None,
             principals: BTreeMap::new(),

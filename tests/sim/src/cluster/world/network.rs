@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use shoal_protocol::time::Instant;
 
+use super::late_steps::HeldProposals;
 use crate::cluster::dice::Dice;
 use crate::cluster::scenario::{NetworkProfile, Scenario};
 
@@ -40,6 +41,7 @@ pub(super) struct Network {
     /// The endpoints of every connection so far, by its number.
     pairs: BTreeMap<u64, Pair>,
     epochs: u64,
+    pub(super) held: Option<HeldProposals>,
 }
 
 impl Network {
@@ -53,6 +55,7 @@ impl Network {
             connections: BTreeMap::new(),
             pairs: BTreeMap::new(),
             epochs: 0,
+            held: None,
         }
     }
 
