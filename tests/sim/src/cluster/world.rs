@@ -14,6 +14,7 @@ mod exchanges;
 mod hardware;
 mod host;
 mod invariants;
+mod late_steps;
 mod machines;
 mod mail;
 mod network;
