@@ -102,6 +102,23 @@ class Blocking(unittest.TestCase):
         for example in re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL):
             exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
 
+    def test_the_examples_of_transactions_run_although_responses_are_lost(self) -> None:
+        losses = itertools.cycle([True, False])
+        shoal = self.connect(transport=Lossy(lambda: next(losses)))
+        exec("".join(re.findall("```python\n(.*?)```", (ROOT / "docs/transactions.md").read_text(), re.DOTALL)), {"shoal": shoal})
+        self.assertEqual([entry.value for entry in shoal.scan("core/accounts")], [35, 65])
+
+    def test_a_consistent_value_keeps_its_expiry_until_a_plain_put(self) -> None:
+        key = "core/expiring/key"
+        self.shoal.create(key, {}, expires_in=3000)
+        self.assertIsNotNone(end := self.shoal.get(key).expires_at)
+        self.shoal.update(key, lambda values: values[0])
+        self.shoal.put_document(key, {"a": 1}, after=self.shoal.get_document(key))
+        self.shoal.transaction(lambda tx: tx.put(key, tx.get(key)))
+        self.assertEqual(self.shoal.snapshot([key])[0].expires_at, end)
+        self.shoal.put(key, 1)
+        self.assertIsNone(self.shoal.get(key).expires_at)
+
     def test_the_order_service_answers_its_questions(self) -> None:
         orders.Orders(self.shoal).set_up()
         with redirect_stdout(io.StringIO()) as printed:
@@ -699,7 +716,7 @@ class Awaiting(WithLoop):
 class EveryMethod(WithLoop):
     """Calls each public method of both clients."""
 
-    CONDITIONAL = ("create", "replace", "add", "next", "lock")
+    CONDITIONAL = ("create", "replace", "add", "next", "lock", "commit", "snapshot", "transaction")
 
     async def failures(self, shoal: Client | AsyncClient, name: str, settings: dict[str, Any]) -> dict[str, str]:
         """Calls all methods on a new keyspace. Returns the codes of those that fail."""
@@ -714,6 +731,9 @@ class EveryMethod(WithLoop):
             "replace": [key, 1, 2],
             "add": [key, 1],
             "next": [key],
+            "commit": [[{"at": key, "add": 1}]],
+            "snapshot": [[key]],
+            "transaction": [lambda tx: tx.add(key, 1)],
             "lock": [f"{scope}/lock"],
             "apply": [f"{scope}/counter", Operation.counter_add(1)],
             "apply_many": [[(f"{scope}/many", Operation.put(1)), (f"{scope}/none", Operation.delete())]],
@@ -833,4 +853,4 @@ class EveryMethod(WithLoop):
             failures = await self.failures(shoal, f"foreign-{setting}", {setting: value})
             # A refusal says nothing about the earlier attempts, unless it is that of a condition.
             refused = {method: code.replace("bad_request", "unknown") for method, code in self.refusals({setting: value}).items()}
-            self.assertEqual(failures, {**refused, **unknown, **({"lock": "bad_request"} if "lock" in refused else {})})
+            self.assertEqual(failures, {**refused, **unknown, **dict.fromkeys(refused.keys() & {"lock", "snapshot"}, "bad_request")})

@@ -8,11 +8,14 @@ from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._lease import Lease
 from ._pages import Page
 from ._regions import Level
+from ._transaction import ActionResult, AsyncTransaction, Transaction
 
 __all__ = [
+    "ActionResult",
     "Address",
     "Aggregates",
     "AsyncClient",
+    "AsyncTransaction",
     "Change",
     "Client",
     "CollectionSize",
@@ -28,6 +31,7 @@ __all__ = [
     "PendingWrite",
     "Projection",
     "ShoalError",
+    "Transaction",
     "UnknownOutcome",
     "Written",
 ]

@@ -12,7 +12,7 @@ import random
 import re
 import secrets
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from dataclasses import dataclass, field, replace
 from operator import index, itemgetter
 from typing import Any, Literal, TypeVar
@@ -34,10 +34,14 @@ UNSERVED = {"unavailable", "wrong_region"}
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
 UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced", "unmatched", "not_json", "too_large"}
+#: The same, with those of a transaction.
+VERDICTS = {*UNMET, "refused", "conflict"}
 #: The errors of reading a document that does not have the expected shape.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
 ATTEMPT_PART = 0.3
+#: An attempt of a transaction may take at least this long, because it may have to wait for a coordinator that has died.
+TRANSACTION_SECONDS = 3
 #: The node gets this part of an attempt's time, so that its response still arrives.
 NODE_PART = 0.9
 #: Most requests in flight, without those of watches and held locks. The pool of httpx becomes very slow with hundreds.
@@ -70,7 +74,7 @@ class Request:
     lease_seconds: float | None = None
     #: Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
     can_fall_back: bool = False
-    #: The address that chooses the region of a batch.
+    #: The address that chooses the region of a batch or a transaction.
     first_address: str = ""
 
     @property
@@ -116,7 +120,14 @@ class Start:
     call: Call[None]
 
 
-Step = Send | Sleep | Lock | Start
+@dataclass(frozen=True)
+class Await:
+    """A step: wait for the result of the application's coroutine."""
+
+    awaitable: Awaitable[Any]
+
+
+Step = Send | Sleep | Lock | Start | Await
 Call = Generator[Step, Any, T]
 
 
@@ -290,7 +301,8 @@ class Cluster:
                 error = refusal
                 release()
                 break
-            seconds = min(seconds, ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout))
+            part = ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout)
+            seconds = min(seconds, max(part, TRANSACTION_SECONDS) if request.path == "transaction" else part)
             failure = None
             if request.repeat == "counts_again":
                 failure = yield from self.probe(request, node, seconds)
@@ -310,7 +322,7 @@ class Cluster:
                 name = request.address.split("/")[0]
                 self.settings[name] = 0, {**self.settings.get(name, (0, {}))[1], "regions": error.problem["regions"], "confined": True}
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
-            if error.code in UNMET or request.can_fall_back and error.code == "unavailable":
+            if error.code in VERDICTS or request.can_fall_back and error.code == "unavailable":
                 raise error
             if not self.may_go_on(error, failures_count):
                 break
@@ -331,7 +343,7 @@ class Cluster:
 
     def attempt(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
         """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
-        if request.path.startswith(("data/", "query/", "batch")):
+        if request.path.startswith(("data/", "query/", "batch", "transaction")):
             request = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
         response = yield Send(self.prepare(request, node, seconds))
         if isinstance(response, httpx.Response) and "Shoal-Region" in response.headers:

@@ -8,19 +8,21 @@ import os
 import sys
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager, suppress
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary, finalize
 
 import httpx
 
-from ._calls import Call, Cluster, Send, Sleep, Start, Step
+from ._calls import Await, Call, Cluster, Send, Sleep, Start, Step
 from ._connections import AsyncConnections, Connections, pool_options
 from ._data import Address, Change
+from ._errors import ShoalError
 from ._lease import Lease
 from ._methods import Methods
+from ._transaction import AsyncTransaction, Transaction, transact
 from ._watch import Watch, is_stream
 
 T = TypeVar("T")
@@ -66,6 +68,14 @@ class Client(Methods):
         self._follow_fork()
         _join_releases(self._keepers)
         self._http.close()
+
+    def transaction(self, function: Callable[[Transaction], T]) -> T:
+        """Calls `function`, commits its writes if no key that it has read has changed, and returns its result.
+
+        Otherwise it calls `function` again, so that must have no other effects. If `function` raises, nothing is written.
+        Raises as `commit` does. The client's `timeout` applies to each request, and ends the repetitions with `conflict`.
+        """
+        return cast(T, self._run(transact(lambda: Transaction(self._cluster, self._run), function, self._cluster.deadline())))
 
     def watch(self, address: Address | str, *, position: str | None = None) -> Generator[Change, None, None]:
         """Yields the content of a collection or a keyspace, and then every change.
@@ -170,6 +180,8 @@ class Client(Methods):
     def _perform(self, step: Step, held: ExitStack) -> Any:
         if isinstance(step, Sleep):
             return time.sleep(step.seconds)
+        if isinstance(step, Await):
+            raise ShoalError("config", "an `async def` function needs an AsyncClient")
         if isinstance(step, Start):
             return threading.Thread(target=self._run, args=[step.call], daemon=True).start()
         if isinstance(step, Send):
@@ -217,6 +229,10 @@ class AsyncClient(Methods):
         for task in self._started:
             task.cancel()
         await self._http.aclose()
+
+    async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+        """The same as `Client.transaction`, for an `async def` function."""
+        return cast(T, await self._run(transact(lambda: AsyncTransaction(self._cluster, self._run), function, self._cluster.deadline())))
 
     async def watch(self, address: Address | str, *, position: str | None = None) -> AsyncGenerator[Change, None]:
         """The same as `Client.watch`, for `async for`."""
@@ -317,6 +333,8 @@ class AsyncClient(Methods):
     async def _perform(self, step: Step, held: ExitStack) -> Any:
         if isinstance(step, Sleep):
             return await asyncio.sleep(step.seconds)
+        if isinstance(step, Await):
+            return await step.awaitable
         if isinstance(step, Start):
             self._started.add(task := asyncio.create_task(self._run(step.call)))
             return task.add_done_callback(self._started.discard)

@@ -13,6 +13,8 @@ class ShoalError(Exception):
         #: The node's response, if there is one. After an unmet condition it has the key's `version`, `value` or `fence`.
         #: After `overloaded` it has `resource` and `retry_after_ms`; after `quota_exceeded`, `quota`, `scope` and `limit`.
         self.problem: dict[str, Any] = {}
+        #: After `refused`: each action whose condition does not hold, with its `index`, its `at` as it was passed, `code` and `detail`.
+        self.unmet: list[dict[str, Any]] = []
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}"
@@ -33,6 +35,7 @@ class UnknownOutcome(ShoalError):
     """Some replica may have stored the write. Pass `write` to `repeat`; calling the first method again is another write.
 
     `write` is `None` if the request had no session, and in a consistent keyspace. Read the key then, and decide.
+    A `commit` can be repeated with `problem["idempotency_key"]`.
     """
 
     def __init__(self, detail: str, write: PendingWrite | None = None) -> None:

@@ -19,6 +19,7 @@ from ._errors import PendingWrite, ShoalError
 from ._pages import Pages, key_range, scanning
 from ._queries import Queries
 from ._regions import Level
+from ._transaction import ActionResult, entry_of, gets_of, perform
 
 Conflict = Literal["siblings", "lww", "delete_wins"]
 Quorum = Literal["strict", "sloppy"]
@@ -182,14 +183,23 @@ class Methods(Queries):
         return self._change(address, Operation.delete(), after, {"w": w, "level": level}, fence)
 
     @method
-    def create(self, address: Address | str, value: Any) -> Call[int]:
+    def create(self, address: Address | str, value: Any, *, expires_in: int | None = None, expires_at: float | None = None) -> Call[int]:
         """Writes a JSON value into an absent key of a consistent keyspace, or raises `exists`. Returns its version."""
-        return self._decide(address, {"put": value}, "version", if_absent=True)
+        return self._decide(address, {"put": value}, "version", _expiry(expires_in, expires_at), if_absent=True)
 
     @method
-    def replace(self, address: Address | str, version: int, value: Any, *, fence: int | None = None) -> Call[int]:
+    def replace(
+        self,
+        address: Address | str,
+        version: int,
+        value: Any,
+        *,
+        expires_in: int | None = None,
+        expires_at: float | None = None,
+        fence: int | None = None,
+    ) -> Call[int]:
         """Writes a JSON value if the key still has `version`, or raises `changed` or `absent`. Returns the new version."""
-        return self._decide(address, {"put": value, "if_version": version}, "version", fence=fence)
+        return self._decide(address, {"put": value, "if_version": version}, "version", _expiry(expires_in, expires_at), fence=fence)
 
     @method
     def add(
@@ -203,6 +213,21 @@ class Methods(Queries):
         """Takes the next numbers of a sequence in a consistent keyspace. It begins with 1."""
         first = yield from self._decide(address, {"next": count}, "value")
         return range(first, first + count)
+
+    @method
+    def commit(self, actions: Sequence[Json], *, idempotency_key: str | None = None) -> Call[list[ActionResult]]:
+        """Applies up to 100 actions on different keys of consistent keyspaces, all or none. Returns their results in order.
+
+        An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}` (docs/transactions.md). Its `expires_at` is in seconds.
+        Raises `refused` if conditions do not hold, which the error's `unmet` lists, and `conflict` if the keys stay busy.
+        After an `UnknownOutcome`, pass the same actions and its `problem["idempotency_key"]` within a minute to learn the outcome.
+        """
+        return each((yield from perform(self._cluster, actions, idempotency_key)), ActionResult.of)
+
+    @method
+    def snapshot(self, addresses: Sequence[Address | str]) -> Call[list[Entry]]:
+        """Reads up to 100 different keys of consistent keyspaces as they were at one moment."""
+        return each((yield from perform(self._cluster, gets_of(addresses))), entry_of)
 
     @method
     def apply(
@@ -335,16 +360,18 @@ class Methods(Queries):
         deadline = yield from self._wait_for_key(address)
         if after and (yield from self._conflict_at(address, deadline)) is not None:
             operation, after = operation.after(after), None
+        elif after and "document" in operation.document and parameters["expires_in"] is None and parameters["expires_at"] is None:
+            parameters |= _expiry(None, after.expires_at)
         return (yield from self._cluster.write(_with_terms(_post(address, operation, parameters), after, fence), deadline))
 
     def _conflict_at(self, address: Address | str, deadline: float) -> Call[Conflict | None]:
         """Returns the conflict mode; `None` in a consistent keyspace."""
         return (yield from self._cluster.settings_of(Address.path_of(address), deadline)).get("conflict")
 
-    def _decide(self, address: Address | str, operation: Json, wanted: str, **optional: Any) -> Call[int]:
+    def _decide(self, address: Address | str, operation: Json, wanted: str, parameters: Json | None = None, **optional: Any) -> Call[int]:
         """Applies an operation to a consistent key, and returns one member of the response."""
         operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
-        return self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline(), itemgetter(wanted))
+        return self._cluster.decide(_post(address, Operation(operation), parameters or {}), self._cluster.deadline(), itemgetter(wanted))
 
     def _read(self, address: Address | str, deadline: float, r: int | None = None, level: Level | None = None) -> Call[Entry]:
         return self._cluster.request(self._get(address, {"r": r, "level": level}), deadline, Entry.of_response)

@@ -1,20 +1,81 @@
-/** Keys and locks of consistent keyspaces. They need a connection, and nothing of them is kept in the browser. */
+/** Keys, locks and transactions of consistent keyspaces. They need a connection, and nothing of them is kept in the browser. */
 
 import type { Patch, Shoal, ShoalError, Where } from './index.js';
 
-/**
- * Returns a key: `'core/names/ada'`, or `['core', 'names', name]` if a part comes from a user. Its calls fail with `offline`
- * without a connection.
- */
-export function versioned<T = unknown>(db: Shoal, address: string | readonly string[]): Versioned<T>;
+/** `'core/names/ada'`, or `['core', 'names', name]` if a part comes from a user. */
+export type Address = string | readonly string[];
+
+/** Returns a key. Its calls fail with `offline` without a connection. */
+export function versioned<T = unknown>(db: Shoal, address: Address): Versioned<T>;
 
 /** Acquires a lock, and renews its lease in the background. */
-export function lock(db: Shoal, address: string | readonly string[], options?: LockOptions): Promise<Lease>;
+export function lock(db: Shoal, address: Address, options?: LockOptions): Promise<Lease>;
+
+/**
+ * Applies up to 100 actions on different keys, all or none, and returns their results in order. It is repeated for 10 seconds, and
+ * counts once. Fails with `refused` if conditions do not hold, which `error.unmet` lists, and with `conflict` if the keys stay busy.
+ * After `unknown`, pass the same actions and `error.problem.idempotency_key` within a minute to learn the outcome.
+ */
+export function commit(db: Shoal, actions: readonly Action[], options?: { idempotency_key?: string }): Promise<ActionResult[]>;
+
+/** Reads up to 100 different keys as they were at one moment. */
+export function snapshot<T = unknown>(db: Shoal, addresses: readonly Address[]): Promise<VersionedState<T>[]>;
+
+/**
+ * Calls `work`, commits its writes if no key that it has read has changed, and returns its result. Otherwise it calls `work` again,
+ * so that must have no other effects. If `work` throws, nothing is written. Fails as `commit` does, and with `conflict` after
+ * `seconds` (by default 10). `signal` prevents further calls and the commit, but does not end a commit that has begun.
+ */
+export function transaction<R>(db: Shoal, work: (tx: Transaction) => R | Promise<R>, options?: { seconds?: number; signal?: AbortSignal }): Promise<R>;
+
+/**
+ * Reads and writes of up to 100 keys. The writes are sent when the function has returned. An `add` or a `patch` must be the only
+ * write to its key, and the key's last use; otherwise the call fails with `bad_request`.
+ */
+export interface Transaction {
+  /** Returns the value of a key, after this transaction's own put or delete; `undefined` if it is absent. */
+  get<T = unknown>(address: Address): Promise<T | undefined>;
+  /** The same as `get` for several keys, with one request. */
+  snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | undefined)[]>;
+  /** Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read. */
+  put(address: Address, value: unknown, options?: Lifetime & Fenced): void;
+  /** Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`. */
+  patch(address: Address, patch: object, options?: { where?: Where } & Lifetime & Fenced): void;
+  /** Adds to a whole number. The transaction is `refused` if that leads beyond a bound. */
+  add(address: Address, by: number | bigint, options?: Bounds & Fenced): void;
+  delete(address: Address, options?: Fenced): void;
+}
+
+export type Action = { at: Address } & (
+  | (({ put: unknown } | { document: object } | { patch: object; where?: Where }) & Precondition & Lifetime & Fenced)
+  | ({ add: number | bigint } & Bounds & Fenced)
+  | ({ delete: true } & Precondition & Fenced)
+  | ({ check: true; where?: Where } & Precondition)
+  | { get: true }
+);
+
+export interface ActionResult {
+  /** The new version after a write. After a check or a get, that of the value; `null` if the key is absent. */
+  version: number | null;
+  /** The result of an addition, or the value of a get. */
+  value?: unknown;
+  /** Set if a get lacks its value, because the commit had to be repeated and the key has changed since. */
+  superseded?: true;
+}
+
+/** `if_version: null`, the version of an absent key, is the same as `if_absent`. */
+export type Precondition = { if_version?: number | null; if_absent?: true; if_present?: true };
+/** When a value expires: after so many seconds, or at so many milliseconds since 1970. */
+export type Lifetime = { expires_in?: number; expires_at?: number };
+export type Bounds = { least?: number | bigint; most?: number | bigint };
+/** The fencing token of a lease. */
+export type Fenced = { fence?: number };
 
 /**
  * A linearizable key with one JSON value. A write whose condition does not hold fails with `exists`, `changed`, `absent`,
  * `too_little`, `too_much`, `not_a_number` or `fenced`. A write is repeated for 10 seconds, and counts once. After `unknown`,
- * read the key to see whether it was made.
+ * read the key to see whether it was made. Without a lifetime, `create`, `replace` and `put` write a value that never expires, and the
+ * other writes keep the expiry.
  */
 export interface Versioned<T = unknown> {
   /** Reads the newest value. `version` is `null` if the key is absent; `fence` is the token of a lock that is held. */
@@ -26,20 +87,20 @@ export interface Versioned<T = unknown> {
    */
   watch(options?: { seconds?: number; signal?: AbortSignal; onError?: (error: ShoalError) => void }): AsyncGenerator<VersionedState<T>, void>;
   /** Writes the value if the key is absent, and returns its version. */
-  create(value: T): Promise<number>;
+  create(value: T, lifetime?: Lifetime): Promise<number>;
   /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
-  replace(version: number | null, value: T): Promise<number>;
+  replace(version: number | null, value: T, lifetime?: Lifetime): Promise<number>;
   /** Writes the value without a condition, and returns its version. */
-  put(value: T): Promise<number>;
+  put(value: T, lifetime?: Lifetime): Promise<number>;
   /**
    * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with `unmatched` or `absent` unless
    * the value meets the conditions. With `version`, the key must still have it. Without either, an absent key is created.
    */
-  patch(patch: unknown extends T ? object : Patch<T, never>, conditions?: { where?: Where; version?: number | null }): Promise<number>;
+  patch(patch: unknown extends T ? object : Patch<T, never>, options?: { where?: Where; version?: number | null } & Lifetime): Promise<number>;
   /** Deletes the value; with a version, only if the key still has it. */
   delete(version?: number): Promise<void>;
   /** Replaces the value by the result of `change`, which is called again if another write comes in between. */
-  update(change: (value: T | undefined) => T | Promise<T>): Promise<T>;
+  update(change: (value: T | undefined) => T | Promise<T>, lifetime?: Lifetime): Promise<T>;
   /** Adds to a whole number unless that leads beyond a bound, and returns the result. An absent key counts as 0. */
   add(by: number, bounds?: { least?: number; most?: number }): Promise<number>;
   /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
@@ -52,6 +113,8 @@ export interface VersionedState<T> {
   value: T | undefined;
   version: number | null;
   fence: number | null;
+  /** When the value expires, in milliseconds since 1970. */
+  expiresAt?: number;
 }
 
 export interface LockOptions {

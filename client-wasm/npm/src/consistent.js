@@ -1,4 +1,4 @@
-// The keys and locks of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
+// The keys, locks and transactions of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
 //
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
@@ -8,6 +8,7 @@ import { ShoalError } from './errors.js';
 import { checkJson, parseExact, stringify } from './json.js';
 import { Query } from './query.js';
 import { exactValues } from './terms.js';
+import * as transactions from './transaction.js';
 
 const CALL_MS = 10_000;
 const ATTEMPT_MS = 3000;
@@ -15,21 +16,27 @@ const PAUSE_MS = 100;
 const LOOK_EVERY_MS_MAX = 1000;
 const CHANGED = ['changed', 'exists', 'absent'];
 // The refusals that hold for all attempts of a write.
-const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'too_large'];
+const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'too_large', 'refused', 'conflict'];
 
 // The result of an attempt for which there was no token. An earlier attempt may have been stored all the same.
 const unsent = ({ code, message }) => ({ code: code ?? 'bad_request', detail: message, retry_after_ms: 1000 });
 
+const newSlot = () => crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
+
 const clients = new WeakMap();
 
-export function versioned(db, address) {
+export const versioned = (db, address) => new Versioned(nodesOf(db), address);
+export const lock = (db, address, options) => acquire(versioned(db, address), options, db.http.closed);
+export const commit = async (db, actions, options) => transactions.commit(nodesOf(db).transact, actions, options);
+export const snapshot = async (db, addresses) => transactions.snapshot(nodesOf(db).transact, addresses);
+export const transaction = async (db, work, options) => transactions.transaction(nodesOf(db).transact, work, options);
+
+function nodesOf(db) {
   const { urls, token, check, routeOf } = db.http;
   if (urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
   if (!clients.has(db)) clients.set(db, new Nodes(urls, token, check, routeOf));
-  return new Versioned(clients.get(db), address);
+  return clients.get(db);
 }
-
-export const lock = (db, address, options) => acquire(versioned(db, address), options, db.http.closed);
 
 export class Nodes {
   #routeOf;
@@ -50,12 +57,9 @@ export class Nodes {
 
   async write(operation, hedge) {
     checkJson('value', operation);
-    const read = this.#digits.get(operation.at);
-    for (const name of ['put', 'patch']) {
-      if (read && operation[name] !== undefined) operation[name] = parseExact(withDigits(stringify(operation[name]), read));
-    }
+    this.#restoreDigits(operation);
 
-    const slot = this.#slots.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
+    const slot = this.#slots.pop() ?? newSlot();
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
     try {
       return await this.request({ ...operation, idempotency_key: `${slot}:${this.#stamp}` }, hedge);
@@ -64,26 +68,35 @@ export class Nodes {
     }
   }
 
-  // Sends an operation to one node after the other, until there is a verdict or `signal` is aborted. It begins `skip` nodes
-  // after the one that has responded last.
-  async request(operation, { skip = 0, signal } = {}) {
+  // The `send` of transaction.js.
+  transact = ({ actions, idempotency_key }) => {
+    if (actions.every((action) => action.get || action.check)) return this.request({ actions });
+    for (const action of actions) this.#restoreDigits(action);
+    return this.request({ actions, idempotency_key: idempotency_key ?? `${newSlot()}:${Date.now() * 1000}` }, { isCallersKey: !!idempotency_key });
+  };
+
+  // Sends an operation or a transaction to one node after the other, until there is a verdict or `signal` is aborted. It begins `skip`
+  // nodes after the one that has responded last. An idempotency key of the caller may have been used before, so it is never replaced.
+  async request(operation, { skip = 0, signal, isCallersKey } = {}) {
     // A lease does not depend on the connection of the replica, which has only one node.
     if (!operation.renew && !operation.release) this.#check();
-    const urls = await this.#routeOf(decodeURIComponent(operation.at.split('/')[0]), signal);
+    const urls = await this.#commonRoute(operation.actions ?? [operation], signal);
     const deadline = performance.now() + CALL_MS;
     let mayBeStored = false;
     for (let failures = 1, node = this.#node + skip; ; failures++, node++) {
       signal?.throwIfAborted();
       const result = await this.#send(operation, urls[node % urls.length]).catch(unsent);
       if (!result.code || result.code === 'not_found' || UNMET.includes(result.code)) this.#node = node;
-      if (!result.code || result.code === 'not_found') return result;
+      if (!result.code || (result.code === 'not_found' && !operation.actions)) return result;
 
       const error = new ShoalError(result.code, result.detail, result);
       if (UNMET.includes(error.code)) throw error;
-      mayBeStored ||= !operation.get && ['unknown', 'offline'].includes(error.code);
+      const { idempotency_key } = operation;
+      mayBeStored ||= idempotency_key && ['unknown', 'offline'].includes(error.code);
+      mayBeStored ||= isCallersKey && error.code === 'idempotency_key_refused';
       const isRestamped = result.idempotency_key && !mayBeStored;
       if (!(error.retryable || isRestamped) || performance.now() > deadline) {
-        throw mayBeStored ? new ShoalError('unknown', error.message) : error;
+        throw mayBeStored ? new ShoalError('unknown', error.message, { idempotency_key }) : error;
       }
 
       if (isRestamped) operation.idempotency_key = result.idempotency_key;
@@ -92,19 +105,41 @@ export class Nodes {
     }
   }
 
-  // The address is in the body, because a URL cannot have the parts `.` and `..`.
-  async #send(operation, node) {
+  // Returns the URLs that may get the data of all these operations.
+  async #commonRoute(operations, signal) {
+    const keyspaces = [...new Set(operations.map(({ at }) => decodeURIComponent(at.split('/')[0])))];
+    const routes = await Promise.all(keyspaces.map((keyspace) => this.#routeOf(keyspace, signal)));
+    const urls = routes[0].filter((url) => routes.every((route) => route.includes(url)));
+    if (urls.length === 0) throw new ShoalError('wrong_region', `none of the client's \`nodes\` may serve ${keyspaces.join(' and ')}`);
+    return urls;
+  }
+
+  #restoreDigits(operation) {
+    const read = this.#digits.get(operation.at);
+    for (const name of ['put', 'patch']) {
+      if (read && operation[name] !== undefined) operation[name] = parseExact(withDigits(stringify(operation[name]), read));
+    }
+  }
+
+  // One operation is sent as a batch, which has the address in its body, because a URL cannot have the parts `.` and `..`.
+  async #send({ expires_in, expires_at, ...operation }, node) {
+    const { actions } = operation;
     const token = typeof this.#token === 'function' ? await this.#token() : this.#token;
-    const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, node);
+    const parameters = Object.entries({ timeout_ms: ATTEMPT_MS * 0.9, expires_in, expires_at }).filter(([, value]) => value != null);
+    const url = new URL(`/v1/${actions ? 'transaction' : 'batch'}?${new URLSearchParams(parameters)}`, node);
     const headers = token ? { authorization: `Bearer ${token}` } : {};
-    const request = { method: 'POST', headers, body: stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
+    const request = { method: 'POST', headers, body: stringify(actions ? operation : [operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
     try {
       const response = await fetch(url, request);
-      const result = parseWithDigits(await response.text());
-      const exact = exactValues.get(result)?.[0];
-      const isRead = operation.get && response.ok && [undefined, 'not_found'].includes(result[0].code);
-      if (isRead) noteDigits(this.#digits, operation.at, (exact?.record ?? exact)?.values?.[0].json);
-      if (response.ok ? result[0] : result.code) return response.ok ? result[0] : result;
+      const body = parseWithDigits(await response.text());
+      if (!response.ok && body.code) return body;
+
+      const [results, exact] = [body, exactValues.get(body)].map((one) => (actions ? one?.results : one));
+      for (const [index, { at, get }] of (actions ?? [operation]).entries()) {
+        const isRead = [undefined, 'not_found'].includes(results[index].code) && get;
+        if (isRead) noteDigits(this.#digits, at, (exact?.[index].record ?? exact?.[index])?.values?.[0].json);
+      }
+      if (response.ok) return actions ? body : results[0];
     } catch {
       // The response is lost, or does not come from a node.
     }
@@ -120,13 +155,13 @@ export class Versioned {
     const parts = typeof address === 'string' ? address.split('/') : address;
     this.address = parts;
     this.#nodes = nodes;
-    this.#terms = { at: parts.map((part) => encodeURIComponent(part).replaceAll('.', '%2E')).join('/'), fence };
+    this.#terms = { at: transactions.encodeAddress(parts), fence };
   }
 
   fenced = (fence) => new Versioned(this.#nodes, this.address, fence);
-  create = (value) => this.#put(value, { if_absent: true });
-  replace = (version, value) => this.#put(value, { if_version: version ?? undefined, if_absent: version == null || undefined });
-  put = (value) => this.#put(value);
+  create = (value, lifetime) => this.#put(value, lifetime, { if_absent: true });
+  replace = (version, value, lifetime) => this.#put(value, lifetime, { if_version: version ?? undefined, if_absent: version == null || undefined });
+  put = (value, lifetime) => this.#put(value, lifetime);
   delete = async (version) => void (await this.apply({ delete: true, if_version: version }));
   add = async (by, { least, most } = {}) => (await this.apply({ add: by, least, most })).value;
   next = async (count = 1) => (await this.apply({ next: count })).value;
@@ -134,26 +169,24 @@ export class Versioned {
 
   async read() {
     const result = await this.#nodes.request({ at: this.#terms.at, get: true });
-    if (result.code) return { value: undefined, version: null, fence: null };
-    const { values, version, lease } = result.record ?? result;
-    if (!version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
-    const value = 'json' in values[0] ? values[0].json : Uint8Array.from(atob(values[0].base64), (byte) => byte.charCodeAt(0));
-    return { value, version, fence: lease?.fence ?? null };
+    const record = result.code ? undefined : (result.record ?? result);
+    if (record && !record.version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
+    return transactions.stateOf(record);
   }
 
-  async patch(patch, { where, version } = {}) {
+  async patch(patch, { where, version, expires_in, expires_at } = {}) {
     // A condition on `undefined` would be lost in JSON.
     new Query({ where });
-    return (await this.apply({ patch, where, if_version: version ?? undefined, if_absent: version === null || undefined })).version;
+    return (await this.apply({ patch, where, expires_in, expires_at, if_version: version ?? undefined, if_absent: version === null || undefined })).version;
   }
 
-  async update(change) {
+  async update(change, lifetime) {
     const deadline = performance.now() + CALL_MS;
     for (let failures = 1; ; failures++) {
-      const { value, version } = await this.read();
+      const { value, version, expiresAt } = await this.read();
       const changed = await change(value);
       try {
-        await this.replace(version, changed);
+        await this.replace(version, changed, (lifetime?.expires_in ?? lifetime?.expires_at) == null ? { expires_at: expiresAt } : lifetime);
         return changed;
       } catch (error) {
         if (!CHANGED.includes(error.code) || performance.now() > deadline) throw error;
@@ -179,9 +212,9 @@ export class Versioned {
     }
   }
 
-  async #put(value, condition) {
+  async #put(value, { expires_in, expires_at } = {}, condition) {
     if (value === undefined) throw new ShoalError('value', 'a versioned key takes JSON values');
-    return (await this.apply({ put: value, ...condition })).version;
+    return (await this.apply({ put: value, expires_in, expires_at, ...condition })).version;
   }
 }
 

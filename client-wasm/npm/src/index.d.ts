@@ -634,6 +634,10 @@ export class ShoalError extends Error {
    */
   readonly problem?: Readonly<{
     version?: number; value?: number; fence?: number; place?: string; command?: string; resource?: string; retry_after_ms?: number;
-    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections'; scope?: string; limit?: number; issues?: readonly Issue[];
+    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections'; scope?: string; limit?: number; issues?: readonly Issue[]; idempotency_key?: string;
   }>;
+  /** After `refused`: each action of the transaction whose condition does not hold. `at` is its address as it was passed. */
+  readonly unmet?: readonly Readonly<{
+    index: number; at: string | readonly string[]; code: string; detail: string; version?: number; value?: number; fence?: number;
+  }>[];
 }

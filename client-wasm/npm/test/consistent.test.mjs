@@ -1,10 +1,10 @@
-// Versioned keys and locks, against real nodes.
+// Versioned keys, transactions and locks, against real nodes.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, test } from 'node:test';
 import { open } from 'shoal-client';
-import { lock, versioned } from 'shoal-client/consistent';
+import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start();
@@ -42,6 +42,23 @@ test('concurrent updates and additions all count, also if responses are lost', a
   const sales = await Promise.allSettled([1, 2, 3, 4, 5, 6].map(() => stock.add(-3, { least: 0 })));
   assert.deepEqual(sales.map(({ value, reason }) => value ?? reason.code).sort(), [0, 3, 6, 9, 'too_little', 'too_little']);
   assert.deepEqual([await stock.next(10), await stock.next()], [1, 11]);
+});
+
+test('concurrent transfers keep their total and the expiry, and a refusal names its key', async () => {
+  const [from, to, expires_at] = ['core/accounts/a', ['core', 'accounts', '../b'], Date.now() + 3_000_000];
+  await versioned(shoal, from).create(30, { expires_at });
+  const transfer = async (tx) => {
+    const [left, right = 0] = await Promise.all([tx.get(from), tx.get(to)]);
+    assert.equal(left + right, 30);
+    tx.put(from, left - 10);
+    tx.put(to, right + 10);
+  };
+  await Promise.all([1, 2, 3].map(() => transaction(shoal, transfer, { seconds: 600 })));
+
+  const { unmet } = await commit(shoal, [{ at: to, add: 1 }, { at: from, add: -1, least: 0 }]).catch((error) => error);
+  assert.deepEqual(unmet.map(({ at, code }) => [at, code]), [[from, 'too_little']]);
+  assert.deepEqual((await snapshot(shoal, [from, to])).map(({ value, expiresAt }) => [value, expiresAt]), [[0, expires_at], [30, undefined]]);
+  await assert.rejects(commit(shoal, [{ at: 'app/accounts/a', put: 1 }]), { code: 'bad_request' });
 });
 
 test('a watch shows each new version once, and ends with its signal or its client', async () => {

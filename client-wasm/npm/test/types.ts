@@ -1,7 +1,7 @@
 // Example programs that the TypeScript compiler checks; nothing runs them.
 
 import { add, addToSet, open, ShoalError, type Row, type StandardSchema, type Value } from 'shoal-client';
-import { lock, versioned } from 'shoal-client/consistent';
+import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { useShoal } from 'shoal-client/react';
 
 interface Note {
@@ -72,6 +72,9 @@ export async function example(): Promise<number> {
   console.log(anything, notes.length, useShoal(note)?.title, shoal.outbox.rejected[0]?.value);
   const lease = await lock(shoal, 'core/locks/a', { seconds: 30 });
   await versioned<string[]>(shoal, 'core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
+  const [stock] = await snapshot<number>(shoal, ['core/stock/a']);
+  await commit(shoal, [{ at: 'core/stock/a', check: true, if_version: stock.version }, { at: ['core', 'carts', 'a'], put: [], expires_in: 60 }]);
+  await transaction(shoal, async (tx) => tx.add('core/stock/b', (await tx.get<number>('core/stock/a')) ?? 0, { most: 9 }));
   for await (const { value } of versioned<number>(shoal, 'core/stock/a').watch({ signal: lease.signal })) value?.toFixed();
   if (useShoal(list) === 'forbidden' || useShoal(shoal).auth === 'needs-login' || list.error?.retryable) await shoal.refreshToken();
   await shoal.logout({ force: true });

@@ -1,0 +1,299 @@
+"""Commits, snapshots, and the loop that reads, computes and commits by versions. This module does no I/O.
+
+Source: docs/transactions.md.
+Invariants: all that one run of a function has read existed at one moment. A run is repeated only if it has changed nothing.
+"""
+
+from __future__ import annotations
+
+import inspect
+import random
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any
+
+from ._calls import Await, Call, Cluster, Request, Sleep, hold
+from ._data import Address, Entry, Json, decode_json, each, encode_json
+from ._errors import ShoalError, UnknownOutcome
+
+#: The longest pause before a function runs again doubles from the first to the second.
+RERUN_FIRST_SECONDS = 0.01
+RERUN_MAX_SECONDS = 0.5
+INTEGERS = range(-(2**63), 2**63)
+
+
+@dataclass(frozen=True)
+class ActionResult:
+    """The result of one action of a commit."""
+
+    #: The new version after a write. After a check or a get, that of the value; `None` if the key is absent.
+    version: int | None
+    #: The result of an addition, or the value of a get.
+    value: Any = None
+    #: Whether a get lacks its value, because the commit had to be repeated and the key has changed since.
+    superseded: bool = False
+
+    @staticmethod
+    def of(result: Json) -> ActionResult:
+        """Reads a result."""
+        value = entry_of(result).value if "record" in result else result.get("value")
+        return ActionResult(result["version"], value, result.get("superseded", False))
+
+
+class Run:
+    """One call of a transaction's function. Its writes are sent when the function has returned.
+
+    An `add` or a `patch` must be the only write to its key, and the key's last use. Otherwise the call raises `bad_request`.
+    """
+
+    def __init__(self, cluster: Cluster, run: Callable[[Call[Any]], Any]) -> None:
+        self._cluster, self._run = cluster, run
+        #: By path: the keys that were read, the actions that write, and the keys whose expiry a delete has ended.
+        self._reads: dict[str, tuple[Address | str, Entry]] = {}
+        self._writes: dict[str, Json] = {}
+        self._deleted: set[str] = set()
+        #: Whether another writer came in between. The function may have caught that error.
+        self._has_lost = False
+        self._has_returned = False
+
+    def put(
+        self, address: Address | str, value: Any, *, expires_in: int | None = None, expires_at: float | None = None, fence: int | None = None
+    ) -> None:
+        """Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read."""
+        self._write({"at": address, "put": _copy(value)}, expires_in=expires_in, expires_at=expires_at, fence=fence)
+
+    def patch(
+        self,
+        address: Address | str,
+        changes: Json,
+        *,
+        where: Json | None = None,
+        expires_in: int | None = None,
+        expires_at: float | None = None,
+        fence: int | None = None,
+    ) -> None:
+        """Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`."""
+        self._write({"at": address, "patch": _copy(changes)}, where=_copy(where), expires_in=expires_in, expires_at=expires_at, fence=fence)
+
+    def add(self, address: Address | str, by: int, *, least: int | None = None, most: int | None = None, fence: int | None = None) -> None:
+        """Adds to a whole number. The transaction is `refused` if that leads beyond a bound."""
+        self._write({"at": address, "add": by}, least=least, most=most, fence=fence)
+
+    def delete(self, address: Address | str, *, fence: int | None = None) -> None:
+        """Deletes the value."""
+        self._write({"at": address, "delete": True}, fence=fence)
+        self._deleted.add(Address.path_of(address))
+
+    def _write(self, action: Json, **optional: Any) -> None:
+        path = self._path_of(action["at"])
+        if _is_relative(action) and path in self._writes:
+            raise ShoalError("bad_request", f"`{path}` is already written; put the final value instead")
+        self._writes[path] = action | {name: value for name, value in optional.items() if value is not None}
+
+    def _path_of(self, address: Address | str) -> str:
+        """Returns the path of a key that the function may still use."""
+        if self._has_returned:
+            raise ShoalError("bad_request", "the transaction has ended")
+        path = Address.path_of(address)
+        if _is_relative(self._writes.get(path, {})):
+            raise ShoalError("bad_request", f"`{path}` cannot be used after an add or a patch; use get and put instead")
+        return path
+
+    def _read(self, addresses: Sequence[Address | str]) -> Call[list[Any]]:
+        # Concurrent reads take turns, because each must check all earlier ones.
+        yield from hold(f"run/{id(self)}", self._cluster.deadline())
+        wanted = [(self._path_of(action["at"]), action) for action in gets_of(addresses)]
+        unread = {path: action for path, action in wanted if path not in self._reads and path not in self._writes}
+        for (path, action), result in zip(unread.items(), (yield from self._perform([*unread.values()]))):
+            self._reads[path] = action["at"], entry_of(result)
+
+        paths = [self._path_of(action["at"]) for _, action in wanted]
+        return [deepcopy(self._writes[path].get("put") if path in self._writes else self._reads[path][1].value) for path in paths]
+
+    def _call(self, function: Callable[[Any], Any]) -> Call[Any]:
+        """Calls the function, and commits its writes."""
+        try:
+            result = function(self)
+            if inspect.isawaitable(result):
+                result = yield Await(result)
+        finally:
+            self._has_returned = True
+        yield from self._perform([self._conditional(path, index) for index, path in enumerate(self._writes)])
+        return result
+
+    def _conditional(self, path: str, index: int) -> Json:
+        """Returns the write to a key, on the condition that the key is as it was read."""
+        action = self._writes[path]
+        if path not in self._reads:
+            return action
+        _, read = self._reads[path]
+        if "add" in action:
+            # An addition takes no condition.
+            action = {"at": action["at"], "put": _sum(read, action, index), "fence": action.get("fence")}
+        if "put" in action and "expires_in" not in action and path not in self._deleted:
+            action = {"expires_at": read.expires_at, **action}
+        return {**action, "if_version": read.version}
+
+    def _perform(self, actions: list[Json]) -> Call[list[Json]]:
+        """Sends actions, with a check of each other key that was read."""
+        if self._has_lost:
+            raise _conflict()
+        if not actions:
+            return []
+        named = {Address.path_of(action["at"]) for action in actions}
+        actions += [{"at": at, "check": True, "if_version": read.version} for path, (at, read) in self._reads.items() if path not in named]
+
+        def is_outdated(unmet: Json) -> bool:
+            # `absent` can also be the refusal of a `where`, which another run would get again.
+            return unmet["code"] in ("changed", "exists") or unmet["code"] == "absent" and bool(actions[unmet["index"]].get("if_version"))
+
+        is_commit = self._has_returned
+        try:
+            return (yield from perform(self._cluster, actions))
+        except ShoalError as error:
+            # A read that outlasts the function must not repeat a commit.
+            if is_commit or not self._has_returned:
+                self._has_lost = error.code == "conflict" or any(map(is_outdated, error.unmet))
+            raise
+
+
+class Transaction(Run):
+    """The argument of the function that `Client.transaction` calls."""
+
+    def get(self, address: Address | str) -> Any:
+        """Returns the value of a key, after this transaction's own put or delete; `None` if it is absent."""
+        return self.snapshot([address])[0]
+
+    def snapshot(self, addresses: Sequence[Address | str]) -> list[Any]:
+        """The same as `get` for several keys, with one request."""
+        return list(self._run(self._read(addresses)))
+
+
+class AsyncTransaction(Run):
+    """The same as `Transaction`, for `AsyncClient`. Only its reads are awaited."""
+
+    async def get(self, address: Address | str) -> Any:
+        """Returns the value of a key, after this transaction's own put or delete; `None` if it is absent."""
+        return (await self.snapshot([address]))[0]
+
+    async def snapshot(self, addresses: Sequence[Address | str]) -> list[Any]:
+        """The same as `get` for several keys, with one request."""
+        return list(await self._run(self._read(addresses)))
+
+
+def transact(begin: Callable[[], Run], function: Callable[[Any], Any], deadline: float) -> Call[Any]:
+    """Runs a function until no other writer comes in between. The deadline cuts no commit short, which would make it `unknown`."""
+    longest = RERUN_FIRST_SECONDS
+    while True:
+        run = begin()
+        try:
+            return (yield from run._call(function))
+        except Exception:
+            if not run._has_lost:
+                raise
+
+        pause, longest = random.uniform(0, longest), min(2 * longest, RERUN_MAX_SECONDS)
+        if time.monotonic() + pause >= deadline:
+            raise _conflict()
+        yield Sleep(pause)
+
+
+def perform(cluster: Cluster, actions: Sequence[Json], callers_key: str | None = None) -> Call[list[Json]]:
+    """Sends actions until there is a verdict, and returns the results in the form of the JSON API."""
+    actions, deadline = list(actions), cluster.deadline()
+    if not (encoded := [_encode(action) for action in actions]):
+        return []
+    keyspace = yield from _most_confined(cluster, [action["at"].split("/")[0] for action in encoded], deadline)
+    is_write = not all(action.get("get") or action.get("check") for action in encoded)
+    idempotency_key = callers_key or f"{secrets.token_hex(8)}:{time.time_ns() // 1000}"
+
+    while True:
+        body = encode_json({"actions": encoded, **({"idempotency_key": idempotency_key} if is_write else {})})
+        request = Request("POST", "transaction", body=body, repeat="counts_once" if is_write else "reads", first_address=keyspace)
+        try:
+            return (yield from cluster.request(request, deadline, lambda response: each(response["results"], dict)))
+        except ShoalError as error:
+            if error.code == "unknown" or error.code == "idempotency_key_refused" and callers_key:
+                unknown = UnknownOutcome(error.detail)
+                unknown.problem = {"idempotency_key": idempotency_key}
+                raise unknown from None
+            if error.code != "idempotency_key_refused":
+                error.unmet = [{**one, "at": actions[one["index"]]["at"]} for one in error.problem.get("unmet", [])]
+                raise
+            idempotency_key = error.problem["idempotency_key"]
+
+
+def gets_of(addresses: Sequence[Address | str]) -> list[Json]:
+    """Returns the actions that read these keys."""
+    if isinstance(addresses, (str, Address)):
+        raise ShoalError("bad_request", "a snapshot takes a list of addresses")
+    return [{"at": address, "get": True} for address in addresses]
+
+
+def entry_of(result: Json) -> Entry:
+    """Reads the result of a get."""
+    return Entry.of(result.get("record", {}))
+
+
+def _encode(action: Json) -> Json:
+    if not isinstance(action, dict) or not isinstance(action.get("at"), (str, Address)):
+        raise ShoalError("bad_request", "a commit takes a list of dicts, each with an address in `at`")
+    encoded = {name: value for name, value in action.items() if value is not None or name == "put"}
+    if action.get("if_version", 0) is None:
+        encoded["if_absent"] = True
+    if isinstance(encoded.get("expires_at"), (int, float)):
+        encoded["expires_at"] = round(encoded["expires_at"] * 1000)
+    return {**encoded, "at": Address.path_of(action["at"])}
+
+
+def _most_confined(cluster: Cluster, keyspaces: list[str], deadline: float) -> Call[str]:
+    """Returns a keyspace whose regions may get the data of all the others."""
+    areas: dict[str, set[str]] = {}
+    for name in dict.fromkeys(keyspaces):
+        yield from cluster.locate(name, deadline)
+        if (settings := cluster.settings.get(name, (0, {}))[1]).get("confined"):
+            areas[name] = set(settings["regions"])
+    smallest = min(areas, key=lambda name: len(areas[name]), default=keyspaces[0])
+    if not all(areas[smallest] <= area for area in areas.values()):
+        raise ShoalError("wrong_region", f"the keyspaces {', '.join(areas)} are confined to different regions")
+    return smallest
+
+
+def _sum(read: Entry, action: Json, index: int) -> int:
+    """Computes an addition as a node does."""
+    by, least, most = action["add"], action.get("least", INTEGERS[0]), action.get("most", INTEGERS[-1])
+    if not all(map(_is_integer, (by, least, most))):
+        raise ShoalError("bad_request", "an addition and its bounds must be whole numbers of 64 bits")
+
+    value = 0 if read.is_absent else read.value
+    if not _is_integer(value):
+        reason: Json = {"code": "not_a_number"}
+    elif by < 0 and value + by < least:
+        reason = {"code": "too_little", "value": value}
+    elif by > 0 and value + by > most:
+        reason = {"code": "too_much", "value": value}
+    else:
+        return int(value + by)
+
+    error = ShoalError("refused", f"cannot add {by} to `{Address.path_of(action['at'])}`: {reason['code']}")
+    error.unmet = [{"index": index, "at": action["at"], "detail": error.detail, **reason}]
+    raise error
+
+
+def _copy(value: Any) -> Any:
+    return decode_json(encode_json(value))
+
+
+def _is_integer(value: Any) -> bool:
+    return type(value) is int and value in INTEGERS
+
+
+def _is_relative(action: Json) -> bool:
+    return "add" in action or "patch" in action
+
+
+def _conflict() -> ShoalError:
+    return ShoalError("conflict", "other requests kept the keys of the transaction busy")
