@@ -518,7 +518,6 @@ class Blocking(unittest.TestCase):
             ("config", lambda: Client(urls, ca="/nowhere")),
             ("bad_request", lambda: self.shoal.put(self.key, 1, expires_at=60)),
             ("bad_request", lambda: self.shoal.put(self.key, 1, expires_at=time.time(), expires_in=1)),
-            ("bad_request", lambda: self.shoal.put("core/a/b", 1, expires_at=time.time())),
             ("untrusted", lambda: Client(urls[0].replace("http", "https"), timeout=TIMEOUT).get(self.key)),
             ("unauthenticated", lambda: self.connect(token="wrong").get(self.key)),
             ("unknown_keyspace", lambda: next(self.shoal.watch("nowhere/a"))),

@@ -10,7 +10,7 @@ from unittest import mock
 
 import httpx
 from shoal_client import Lease
-from shoal_client._calls import Call, Cluster, Lock, Sleep, Start
+from shoal_client._calls import Await, Call, Cluster, Lock, Sleep, Start
 
 
 def time_of_loss(seconds: float, timeout: float, delay: Callable[[httpx.Request], float]) -> float | None:
@@ -34,6 +34,7 @@ def time_of_loss(seconds: float, timeout: float, delay: Callable[[httpx.Request]
                 step = call.send(result)
             except StopIteration:
                 continue
+            assert not isinstance(step, Await)
             if isinstance(step, Start):
                 resume(step.call, 0)
                 resume(call, 0)

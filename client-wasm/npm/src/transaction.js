@@ -4,8 +4,9 @@
 // Invariants: all that one run of a function has read existed at one moment. A run is repeated only if it has changed nothing.
 // Source: docs/transactions.md. Types and their documentation: consistent.d.ts.
 
+import { parseWithDigits } from './digits.js';
 import { ShoalError } from './errors.js';
-import { checkJson, isText, number, parse, stringify } from './json.js';
+import { checkJson, stringify } from './json.js';
 import { Query } from './query.js';
 
 const PAUSE_FIRST_MS = 10;
@@ -164,7 +165,7 @@ function sumOf({ value = 0 }, { at, add, least = -INTEGER_MAX - 1n, most = INTEG
   if (![add, least, most].every(isInteger)) throw misuse('an addition and its bounds must be whole numbers of 64 bits');
   const sum = isInteger(value) && BigInt(value) + BigInt(add);
   const code = sum === false ? 'not_a_number' : add < 0 && sum < least ? 'too_little' : add > 0 && sum > most && 'too_much';
-  if (!code) return number(sum);
+  if (!code) return sum;
 
   const unmet = [{ index, at, code, detail: `cannot add ${add} to \`${encodeAddress(at)}\`: ${code}`, ...(sum !== false && { value }) }];
   throw Object.assign(new ShoalError('refused', unmet[0].detail, { unmet }), { unmet });
@@ -172,7 +173,7 @@ function sumOf({ value = 0 }, { at, add, least = -INTEGER_MAX - 1n, most = INTEG
 
 // Returns an address as the `at` of the JSON API.
 export function encodeAddress(address) {
-  const parts = isText(address) ? address.split('/') : address;
+  const parts = typeof address === 'string' ? address.split('/') : address;
   if (!Array.isArray(parts) || parts.some((part) => part == null)) throw misuse('an address must be a string, or an array of its parts');
   return parts.map((part) => encodeURIComponent(part).replaceAll('.', '%2E')).join('/');
 }
@@ -187,7 +188,7 @@ export function stateOf(record) {
 
 function copyOf(value) {
   checkJson('value', value);
-  return parse(stringify(value));
+  return parseWithDigits(stringify([value]))[0];
 }
 
 const isInteger = (value) => Number.isSafeInteger(value) || (typeof value === 'bigint' && BigInt.asIntN(64, value) === value);
