@@ -19,7 +19,7 @@ export function lock(db: Shoal, address: Address, options?: LockOptions): Promis
 export function commit(db: Shoal, actions: readonly Action[], options?: { idempotency_key?: string }): Promise<ActionResult[]>;
 
 /** Reads up to 100 different keys as they were at one moment. */
-export function snapshot<T = unknown>(db: Shoal, addresses: readonly Address[]): Promise<VersionedState<T>[]>;
+export function snapshot<T = unknown>(db: Shoal, addresses: readonly Address[]): Promise<Omit<VersionedState<T>, 'fence'>[]>;
 
 /**
  * Calls `work`, commits its writes if no key that it has read has changed, and returns its result. Otherwise it calls `work` again,

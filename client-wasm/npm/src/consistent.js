@@ -171,7 +171,7 @@ export class Versioned {
     const result = await this.#nodes.request({ at: this.#terms.at, get: true });
     const record = result.code ? undefined : (result.record ?? result);
     if (record && !record.version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
-    return transactions.stateOf(record);
+    return { ...transactions.stateOf(record), fence: record?.lease?.fence ?? null };
   }
 
   async patch(patch, { where, version, expires_in, expires_at } = {}) {

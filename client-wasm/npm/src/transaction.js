@@ -180,10 +180,10 @@ export function encodeAddress(address) {
 
 // Reads the record of a consistent key. Without one, the key is absent.
 export function stateOf(record) {
-  if (!record) return { value: undefined, version: null, fence: null };
+  if (!record) return { value: undefined, version: null };
   const [{ json, base64, expires_at }] = record.values;
   const value = base64 === undefined ? json : Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0));
-  return { value, version: record.version, fence: record.lease?.fence ?? null, ...(expires_at && { expiresAt: expires_at }) };
+  return { value, version: record.version, ...(expires_at && { expiresAt: expires_at }) };
 }
 
 function copyOf(value) {
