@@ -54,7 +54,7 @@ pub use keyspace::{Collection, Keyspace};
 pub use lock::{Lease, Lock};
 pub use scan::{Aggregates, Count, Page, Row, Rows, Scan, Select, SelectedRow};
 pub use typed::{Counter, Flag, Map, Register, Set};
-pub use versioned::{Current, Versioned};
+pub use versioned::{Action, Current, Transaction, Versioned};
 pub use watch::Watch;
 
 pub use crate::watching::watcher::WatchFrom;

@@ -22,6 +22,10 @@ pub enum Error {
     /// The condition of a write to a consistent keyspace does not hold. Nothing has changed.
     #[error(transparent)]
     Unmet(Unmet),
+    /// The conditions of these actions of a transaction do not hold. Nothing has changed.
+    #[cfg(feature = "quic")]
+    #[error("{}", reasons(.0))]
+    Refused(Vec<RefusedAction>),
     /// Some replica may have stored the operation. To retry, pass `operation` to `Client::repeat`; then it
     /// counts once. Calling the original method again creates a new operation. Without a session, at a
     /// crowded key and in a consistent keyspace, there is no operation to repeat: read the key, then decide.
@@ -83,6 +87,18 @@ pub enum Error {
     },
 }
 
+/// An action for which its transaction was refused.
+#[cfg(feature = "quic")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedAction {
+    /// Its position among the actions of `Client::commit`, from 0. After `Client::transaction`, use `address`.
+    pub index: usize,
+    /// Its key.
+    pub address: shoal_protocol::address::Address,
+    /// The reason.
+    pub unmet: Unmet,
+}
+
 impl Error {
     /// Returns the stable code.
     #[must_use]
@@ -90,6 +106,8 @@ impl Error {
         match self {
             Self::Request(error) => error.code(),
             Self::Unmet(unmet) => unmet.code(),
+            #[cfg(feature = "quic")]
+            Self::Refused(_) => "refused",
             Self::Unknown { .. } => "unknown",
             Self::Timeout => "timeout",
             Self::Connect { .. } => "connect",
@@ -114,6 +132,8 @@ impl Error {
         match self {
             Self::Request(error) => error.may_have_happened(),
             Self::Unknown { .. } | Self::Protocol { .. } => true,
+            #[cfg(feature = "quic")]
+            Self::Refused(_) => false,
             Self::Timeout
             | Self::Unmet(_)
             | Self::Connect { .. }
@@ -224,6 +244,9 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("held", 5),
     ("not_held", 5),
     ("fenced", 5),
+    ("refused", 5),
+    ("conflict", 5),
+    ("idempotency_key_reused", 2),
     ("timeout", 6),
     ("connect", 4),
     ("untrusted", 7),
@@ -233,6 +256,11 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("value", 1),
     ("protocol", 1),
 ];
+
+#[cfg(feature = "quic")]
+fn reasons(actions: &[RefusedAction]) -> String {
+    actions.iter().map(|action| format!("{}: {}", action.address, action.unmet)).collect::<Vec<_>>().join("; ")
+}
 
 fn names(types: &[TypeTag]) -> String {
     types.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")

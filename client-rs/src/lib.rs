@@ -44,7 +44,7 @@ pub use shoal_protocol::client::{
     Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView,
     NodeEndpoint, QuorumMode, Routes, Status, Written,
 };
-pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
+pub use shoal_protocol::conditional::{Change, Condition, Done, IdempotencyKey, Unmet, Version};
 pub use shoal_protocol::error::{Quota, RequestError, Resource};
 pub use shoal_protocol::group::{
     Group, GroupChange, GroupMember, GroupRefusal, Invitation, InvitationId, InvitationSecret, Membership, Memberships,
@@ -60,16 +60,21 @@ pub use shoal_protocol::policy::{GroupId, Policy, PolicyFile, UserId};
 pub use shoal_protocol::query::{Aggregate, AggregateFunction, FieldPath, Term};
 pub use shoal_protocol::quota::{QuotaInfo, QuotaScope};
 pub use shoal_protocol::region::{Area, Level, RegionLink, RegionSync, RegionView};
+#[cfg(feature = "quic")]
+pub use shoal_protocol::transaction::{ActionKind, ActionResult};
 
 #[cfg(feature = "quic")]
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    Aggregates, BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter,
-    Current, Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges, PartitionReader,
-    Patch, Register, Row, Rows, Scan, Select, SelectedRow, Set, Snapshot, Versioned, Watch, WatchFrom,
+    Action, Aggregates, BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count,
+    Counter, Current, Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges,
+    PartitionReader, Patch, Register, Row, Rows, Scan, Select, SelectedRow, Set, Snapshot, Transaction, Versioned,
+    Watch, WatchFrom,
 };
 pub use error::Error;
+#[cfg(feature = "quic")]
+pub use error::RefusedAction;
 /// Gives `Rows` and `Watch` their method `next`.
 pub use futures_util::StreamExt;
 pub use listing::CollectionSize;

@@ -106,6 +106,12 @@ impl Filter {
         self
     }
 
+    /// Returns the checked conditions as JSON; `None` if there are none.
+    pub(super) fn where_json(&self) -> Result<Option<String>, RequestError> {
+        let query = self.query(None, false)?;
+        Ok(query.has_conditions().then(|| query.where_json()))
+    }
+
     /// Returns the checked query with these conditions.
     pub(super) fn query(&self, order: Option<&str>, reverse: bool) -> Result<Query, RequestError> {
         let or = match &self.alternatives[..] {

@@ -99,6 +99,7 @@ fn keyspace_of(request: &ClientRequest) -> Option<KeyspaceId> {
     match request {
         ClientRequest::Data(data) => Some(data.subject().keyspace),
         ClientRequest::Batch(items) => items.first().map(|item| item.place().keyspace),
+        ClientRequest::Transaction(transaction) => transaction.actions.first().map(|action| action.place.keyspace),
         ClientRequest::Cluster(ClusterRequest::Explain { place }) => Some(place.keyspace),
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => None,
     }

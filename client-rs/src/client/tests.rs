@@ -11,6 +11,7 @@ mod nearest;
 mod patches;
 mod queues;
 mod regions;
+mod transactions;
 mod watching;
 mod weak_writes;
 

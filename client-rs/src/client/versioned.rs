@@ -3,6 +3,10 @@
 //! Reads and writes of one key are linearizable. They need a majority of its replicas.
 //! Source: docs/consistent.md.
 
+mod action;
+mod commit;
+mod transaction;
+
 use std::ops::{Bound, Range, RangeBounds};
 use std::time::Duration;
 
@@ -16,6 +20,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{LeaseTerms, Value, View};
 use tokio::time::sleep;
 
+pub use self::action::Action;
+pub use self::transaction::Transaction;
 use super::digits::json_after;
 use super::{Filter, Key, WatchFrom};
 use crate::error::Error;
@@ -131,8 +137,7 @@ impl Versioned {
         filter: &Filter,
         condition: Condition,
     ) -> Result<Version, Error> {
-        let query = filter.query(None, false)?;
-        let filter = query.has_conditions().then(|| query.where_json());
+        let filter = filter.where_json()?;
         Ok(self.apply(Change::Patch { patch: value::json(patch)?, filter, condition }).await?.version)
     }
 
@@ -177,12 +182,7 @@ impl Versioned {
     /// # Errors
     /// `too_little`, `too_much` or `not_a_number`; see `Versioned` for others.
     pub async fn add(&self, by: i64, bounds: impl RangeBounds<i64>) -> Result<i64, Error> {
-        let inclusive = |bound: Bound<&i64>, inward: i64| match bound {
-            Bound::Included(end) => Some(*end),
-            Bound::Excluded(end) => Some(end.saturating_add(inward)),
-            Bound::Unbounded => None,
-        };
-        let (least, most) = (inclusive(bounds.start_bound(), 1), inclusive(bounds.end_bound(), -1));
+        let (least, most) = inclusive(&bounds);
         let done = self.apply(Change::Add { by, least, most }).await?;
         done.number.ok_or_else(|| super::operate::not_a("number"))
     }
@@ -288,5 +288,15 @@ impl Current {
     }
 }
 
-/// `update` pauses for this part of the usual time, because a conflict is no sign of overload: from 1 ms to 80 ms.
+/// Returns the least and the greatest number of a range.
+fn inclusive(bounds: &impl RangeBounds<i64>) -> (Option<i64>, Option<i64>) {
+    let end = |bound: Bound<&i64>, inward: i64| match bound {
+        Bound::Included(end) => Some(*end),
+        Bound::Excluded(end) => Some(end.saturating_add(inward)),
+        Bound::Unbounded => None,
+    };
+    (end(bounds.start_bound(), 1), end(bounds.end_bound(), -1))
+}
+
+/// `update` and `transaction` pause for this part of the usual time, because a conflict is no sign of overload: from 1 ms to 80 ms.
 const PAUSE_PART: u32 = 25;

@@ -186,6 +186,7 @@ pub(super) fn is_passing(error: &Error) -> bool {
         Error::Request(error) => error.is_retryable(),
         Error::Unknown { .. }
         | Error::Unmet(_)
+        | Error::Refused(_)
         | Error::Untrusted { .. }
         | Error::Config { .. }
         | Error::Siblings { .. }

@@ -147,6 +147,12 @@ impl Attempts {
         Self { hedge_after: self.hedge_after.min(time), ..self }
     }
 
+    /// Lets an attempt that was sent run alone for at least this time.
+    #[must_use]
+    pub fn unhedged_for(self, time: Duration) -> Self {
+        Self { hedge_after: self.hedge_after.max(time), ..self }
+    }
+
     /// Lets the hedges reach another region in time, if the first `count` nodes are silent.
     #[must_use]
     pub fn hedged_past(self, count: u32) -> Self {

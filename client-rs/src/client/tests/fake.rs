@@ -23,6 +23,7 @@ use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT,
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::region::Area;
 use shoal_protocol::time::{Day, WallTime};
+use shoal_protocol::transaction::ActionResult;
 use shoal_protocol::watch::{Changes, Watch};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -308,6 +309,9 @@ impl FakeCluster {
             ClientRequest::Data(DataRequest::Propose(_)) => {
                 Ok(ClientResponse::Decided(Ok(Done { version: Version(1), number: None })))
             }
+            ClientRequest::Transaction(sent) => {
+                Ok(ClientResponse::Transacted(Ok(vec![ActionResult::default(); sent.actions.len()])))
+            }
             ClientRequest::Batch(items) => {
                 drop(world);
                 Ok(ClientResponse::Batch(
@@ -331,7 +335,6 @@ impl FakeCluster {
             )
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
-            | ClientRequest::Transaction(_)
             | ClientRequest::Access(_) => {
                 Err(RequestError::BadRequest { reason: "not supported by the test cluster".into() })
             }
@@ -422,7 +425,7 @@ async fn next(stream: &mut DuplexStream, frames: &mut FrameReader) -> Option<Fra
 }
 
 const fn is_data(request: &ClientRequest) -> bool {
-    matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_))
+    matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_))
 }
 
 fn written(place: &Place, delta: &Object) -> ClientResponse {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use shoal_client::{Client, Collection, Condition};
+use shoal_client::{Action, Client, Collection, Condition, Error};
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec};
 use shoal_server::testing::Cluster;
 use shoal_sim::cluster::stage::CONSISTENT;
@@ -86,4 +86,40 @@ async fn writes_that_merge_are_refused() {
     assert!(all.counter("key").unwrap().add(1).await.is_err());
     assert!(all.register("key").unwrap().add_sibling(&2).await.is_err());
     assert_eq!(all.register("key").unwrap().read().await.unwrap().value::<i64>().unwrap(), Some(1));
+}
+
+#[tokio::test]
+async fn a_transaction_runs_again_if_a_key_that_it_has_read_changes() {
+    let (cluster, all) = start().await;
+    let client = cluster.client().await.unwrap();
+    let [price, stock, order] = ["price", "stock", "order"].map(|name| all.versioned(name).unwrap());
+    client.commit([Action::put(&price, &10).unwrap(), Action::add(&stock, 1, ..)]).await.unwrap();
+
+    // The price changes between two reads, and in the next run before the commit.
+    let mut seen = Vec::new();
+    let bought = client.transaction(async |tx| {
+        let cents: i64 = tx.get(&price).await?.unwrap();
+        if cents == 10 {
+            price.put(&11).await?;
+        }
+        let left: i64 = tx.get(&stock).await?.unwrap();
+        seen.push((cents, left));
+        if cents == 11 {
+            price.put(&12).await?;
+        }
+        tx.add(&stock, -1, 0..)?;
+        tx.put(&order, &cents)?;
+        tx.get::<i64>(&order).await
+    });
+    assert_eq!(bought.await.unwrap(), Some(12));
+    assert_eq!(seen, [(11, 1), (12, 1)]);
+
+    let again = [Action::delete(&price), Action::add(&stock, -1, 0..), Action::check(&order).if_absent()];
+    let Err(Error::Refused(refused)) = client.commit(again).await else { panic!("not refused") };
+    assert_eq!(
+        Vec::from_iter(refused.iter().map(|action| (action.index, action.unmet.code()))),
+        [(1, "too_little"), (2, "exists")]
+    );
+    let now = client.snapshot([&price, &stock, &order]).await.unwrap();
+    assert_eq!(Vec::from_iter(now.iter().map(|key| key.value::<i64>().unwrap())), [Some(12), Some(0), Some(12)]);
 }

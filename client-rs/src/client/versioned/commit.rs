@@ -1,0 +1,187 @@
+//! One-shot transactions and snapshots: one request to any node, repeated with the same idempotency key.
+//!
+//! Source: docs/design/transactions.md.
+//! Invariant: a transaction gets a new idempotency key only if no attempt with the old one can have committed.
+
+use std::sync::Arc;
+
+use rand_core::Rng;
+use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse};
+use shoal_protocol::conditional::{IdempotencyKey, Stamp};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{self as wire, ActionResult, UnmetAction, intent_patience};
+
+use super::action::misuse;
+use super::{Action, Current, Versioned};
+use crate::client::engine::{Engine, Left};
+use crate::client::operate::not_a;
+use crate::client::{Client, Key};
+use crate::error::{Error, RefusedAction};
+use crate::retry::{End, Repeat};
+use crate::transport::{Target, locked};
+
+impl Client {
+    /// Performs all actions at one moment, or none, and returns their results in the same order.
+    ///
+    /// A transaction has 1 to 100 actions on distinct keys of consistent keyspaces, and up to 4 MiB of values. The client repeats
+    /// it until the shortest deadline of its keys, and it counts once.
+    ///
+    /// ```no_run
+    /// # use shoal_client::{Action, Client, Error, Versioned};
+    /// # async fn example(client: Client, stock: Versioned, order: Versioned) -> Result<(), Error> {
+    /// let results = client.commit([Action::add(&stock, -1, 0..), Action::put(&order, "lamp")?.if_absent()]).await?;
+    /// println!("{:?} lamps are left", results[0].number);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `refused` names each action whose condition does not hold. `conflict`: other requests kept the keys busy. After
+    /// `unknown`, all actions or none have happened. See docs/errors.md for others.
+    pub async fn commit(&self, actions: impl IntoIterator<Item = Action>) -> Result<Vec<ActionResult>, Error> {
+        self.engine.commit(&Vec::from_iter(actions), None).await
+    }
+
+    /// Like `commit`, with an idempotency key that the caller keeps. After `unknown`, the same call returns the outcome, also in
+    /// another process, for as long as the cluster remembers it. Later it returns `unknown`, and has no effect.
+    ///
+    /// # Errors
+    /// As for `commit`, and `idempotency_key_reused`. Only `refused` and `conflict` hold for earlier calls, too.
+    pub async fn commit_once(
+        &self,
+        idempotency_key: IdempotencyKey,
+        actions: impl IntoIterator<Item = Action>,
+    ) -> Result<Vec<ActionResult>, Error> {
+        self.engine.commit(&Vec::from_iter(actions), Some(idempotency_key)).await
+    }
+
+    /// Returns a new idempotency key for `commit_once`. It contains the time, so use it at once.
+    #[must_use]
+    pub fn idempotency_key(&self) -> IdempotencyKey {
+        self.engine.idempotency_key()
+    }
+
+    /// Reads 1 to 100 distinct keys of consistent keyspaces as they were at one moment. The results show no leases.
+    ///
+    /// # Errors
+    /// `conflict` if the keys kept changing until the deadline; `limit` above 4 MiB of values.
+    pub async fn snapshot<'a>(&self, keys: impl IntoIterator<Item = &'a Versioned>) -> Result<Vec<Current>, Error> {
+        let gets: Vec<Action> = keys.into_iter().map(Action::get).collect();
+        let results = self.engine.commit(&gets, None).await?;
+        Ok(gets.into_iter().zip(results).map(|(get, result)| Current::of(get.key, result)).collect())
+    }
+}
+
+impl Current {
+    pub(super) fn of(key: Versioned, result: ActionResult) -> Self {
+        Self { key, value: result.value, version: result.version, lease: None }
+    }
+}
+
+impl Engine {
+    pub(super) async fn commit(
+        self: &Arc<Self>,
+        actions: &[Action],
+        given: Option<IdempotencyKey>,
+    ) -> Result<Vec<ActionResult>, Error> {
+        let mut transaction = wire::Transaction {
+            actions: actions.iter().map(Action::request).collect::<Result<_, _>>()?,
+            idempotency_key: given.unwrap_or_else(|| self.idempotency_key()),
+            is_sent_once: false,
+        };
+        transaction.check()?;
+        let deadline = self.deadline(actions.iter().filter_map(|action| action.key.key.options.deadline).min());
+
+        loop {
+            match self.send_transaction(actions, &transaction, deadline).await {
+                Ok(ClientResponse::Transacted(Ok(results))) if results.len() == actions.len() => return Ok(results),
+                Ok(ClientResponse::Transacted(Err(unmet))) => return Err(refusal(actions, &unmet)),
+                Ok(_) => return Err(not_a("transaction")),
+                Err(Error::Request(RequestError::IdempotencyKeyRefused { idempotency_key })) => {
+                    if given.is_some() {
+                        return Err(Error::unknown(None, &"the idempotency key is too old or too far ahead"));
+                    }
+                    transaction.idempotency_key = idempotency_key;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn idempotency_key(&self) -> IdempotencyKey {
+        let slot = locked(&self.rng).next_u64();
+        IdempotencyKey { slot, stamp: Stamp::of(self.clock.now().wall) }
+    }
+
+    async fn send_transaction(
+        self: &Arc<Self>,
+        actions: &[Action],
+        transaction: &wire::Transaction,
+        deadline: Instant,
+    ) -> Result<ClientResponse, Error> {
+        // The nearest replica of one key coordinates.
+        let key = most_confined(actions)?;
+        self.refresh_routes(key.info.spec.class);
+        self.revive_lost();
+        if self.clock.instant() >= deadline {
+            return Err(Error::Timeout);
+        }
+
+        let session = self.session(deadline).await?;
+        let grant = session.grant();
+        let mut candidates = self.routes.candidates(key.partition());
+        self.pool.regions().confine(key.info.id, &mut candidates);
+        let replicas = &mut candidates.targets[..candidates.replicas_count];
+        replicas.sort_by_cached_key(|target| self.pool.cost(target, grant.actor));
+        let farthest = replicas.last().map(|target| self.pool.cost(target, grant.actor).0).unwrap_or_default();
+
+        // A second coordinator aborts the first one, which may only be waiting for an intent.
+        let attempts = if transaction.is_read_only() {
+            self.attempts(Repeat::Reads, deadline, &candidates)
+        } else {
+            self.attempts(Repeat::CountsOnce, deadline, &candidates).unhedged_for(2 * intent_patience(farthest))
+        };
+        let send = |target: Arc<Target>, left: Left| async move {
+            let call = || ClientCall {
+                deadline_ms: self.deadline_ms(deadline),
+                request: ClientRequest::Transaction(Box::new(transaction.clone())),
+            };
+            match self.pool.call(&target, grant, call, &left).await {
+                // A conflict is recorded, so it is the outcome of all attempts.
+                Err(End::Responded(error @ RequestError::Conflict)) => Ok(Err(Error::Request(error))),
+                result => result.map(Ok),
+            }
+        };
+        match self.drive(attempts, &candidates.targets, send).await {
+            Ok(reply) => reply.response,
+            Err(failure) => {
+                let notice = |error, action: &Action| self.noticed(&action.key.key.info, &session, error);
+                Err(actions.iter().fold(failure.into_error(None), notice))
+            }
+        }
+    }
+}
+
+/// Returns the first key whose regions may see all the others. There must be an action.
+fn most_confined(actions: &[Action]) -> Result<&Key, Error> {
+    let confined = actions.iter().filter_map(|action| {
+        let area = action.key.key.info.area.as_ref()?;
+        area.is_confined.then_some((&action.key, &area.regions))
+    });
+    let confined: Vec<_> = confined.collect();
+    match confined.iter().min_by_key(|(_, regions)| regions.len()) {
+        None => Ok(&actions[0].key.key),
+        Some(&(key, own)) if confined.iter().all(|(_, regions)| own.iter().all(|region| regions.contains(region))) => {
+            Ok(&key.key)
+        }
+        Some(&(key, _)) => Err(misuse(key, "another key of the request is confined to other regions")),
+    }
+}
+
+fn refusal(actions: &[Action], unmet: &[UnmetAction]) -> Error {
+    let named = unmet.iter().map(|&UnmetAction { index, unmet }| {
+        let index = usize::from(index);
+        Some(RefusedAction { index, address: actions.get(index)?.key.key.address().clone(), unmet })
+    });
+    named.collect::<Option<Vec<_>>>().map_or_else(|| not_a("transaction"), Error::Refused)
+}
