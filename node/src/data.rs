@@ -11,5 +11,6 @@ pub(crate) mod ls;
 pub(crate) mod patch;
 pub(crate) mod rows;
 pub(crate) mod target;
+pub(crate) mod transaction;
 pub(crate) mod typed;
 pub(crate) mod watch;

@@ -89,6 +89,8 @@ enum Command {
     Add(data::conditional::AddArgs),
     /// Take numbers of a sequence in a consistent keyspace.
     Next(data::conditional::NextArgs),
+    Transaction(data::transaction::TransactionArgs),
+    Snapshot(data::transaction::SnapshotArgs),
     Lock(data::lock::Args),
     Refence(data::conditional::RefenceArgs),
     /// Registers: one value, or several concurrent ones (siblings).
@@ -228,6 +230,8 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Watch(args) => data::watch::run(args, &connect, out).await,
         Command::Add(args) => data::conditional::add(args, &connect, out).await,
         Command::Next(args) => data::conditional::next(args, &connect, out).await,
+        Command::Transaction(args) => data::transaction::run(args, &connect, out).await,
+        Command::Snapshot(args) => data::transaction::snapshot(args, &connect, out).await,
         Command::Lock(args) => data::lock::run(args, &connect).await,
         Command::Refence(args) => data::conditional::refence(args, &connect, out).await,
         Command::Register(command) => data::typed::register(command, &connect, out).await,

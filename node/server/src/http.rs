@@ -50,6 +50,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tracing::debug;
 
+pub use self::api::{JsonAction, JsonTransaction};
 use crate::auth::AccessConfig;
 use crate::auth::cache::MetadataCache;
 use crate::auth::origins::Origins;

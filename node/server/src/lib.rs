@@ -19,6 +19,7 @@ mod telemetry;
 pub mod testing;
 pub mod tls;
 
+pub use http::{JsonAction, JsonTransaction};
 pub use os::open_files::allow_all_open_files;
 #[doc(hidden)]
 pub use quic::faults;

@@ -107,8 +107,10 @@ impl FenceArg {
 /// Returns a key, and fails if its keyspace is not consistent.
 pub(crate) async fn versioned(client: &Client, address: &Address) -> Result<Versioned, Failure> {
     if !client.keyspace(address.keyspace.as_str()).await?.info().spec.kind.has_versions() {
-        let reason =
-            format!("keyspace `{}` is not consistent, so it has no versions, conditions or locks", address.keyspace);
+        let reason = format!(
+            "keyspace `{}` is not consistent, so it has no versions, conditions, locks or transactions",
+            address.keyspace
+        );
         return Err(Failure::usage(reason).hint(
             "`shoal keyspace create NAME --consistent` creates one; `shoal counter add` counts in every other keyspace",
         ));

@@ -72,6 +72,8 @@ fn client_call(call: &ClientCall) {
         _ = (request.subject(), request.context_bytes());
     } else if let ClientRequest::Batch(items) = &call.request {
         _ = check_batch(items);
+    } else if let ClientRequest::Transaction(transaction) = &call.request {
+        _ = (transaction.check(), transaction.digest(), transaction.anchor(|_| 3));
     }
 }
 

@@ -9,6 +9,7 @@
 //! Invariant: every error is a `Problem` with a code from docs/errors.md.
 
 mod accept;
+mod actions;
 mod batch;
 mod changes;
 mod cluster;
@@ -27,6 +28,7 @@ mod queries;
 mod quotas;
 mod sessions;
 mod target;
+mod transaction;
 mod unsupported;
 mod value;
 
@@ -44,12 +46,14 @@ use axum::routing::{MethodRouter, delete, get, patch, post, put};
 use shoal_protocol::address::decode_part;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
+use shoal_protocol::transaction::TRANSACTION_BYTES_MAX;
 
 use super::caller::HttpCaller;
 use super::problem::Problem;
 use super::routes::Site;
 use super::upload::{self, Upload};
 use crate::connection::load::is_large;
+pub use actions::{JsonAction, JsonTransaction};
 use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
@@ -94,7 +98,8 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
 
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= UNAUTHENTICATED_BODY_BYTES_MAX);
     let account = if is_small { None } else { Some(caller.authorize(None).await?) };
-    let max = BODY_BYTES_MAX as u64;
+    let bytes_max = if request.uri.path() == TRANSACTION { TRANSACTION_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    let max = bytes_max as u64;
     let announced = body.size_hint().lower();
     let too_large = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
     if announced > max {
@@ -106,11 +111,11 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
-            let (body, reservation) = upload::collect_large(Body::new(body), BODY_BYTES_MAX, &account).await?;
+            let (body, reservation) = upload::collect_large(Body::new(body), bytes_max, &account).await?;
             caller.held.add(Some(reservation));
             body
         }
-        None => upload::collect(Body::new(body), BODY_BYTES_MAX, |_| true).await,
+        None => upload::collect(Body::new(body), bytes_max, |_| true).await,
     };
 
     // If the client has disconnected, it reads no response. So the only error that matters here is a body that
@@ -128,6 +133,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("patch", "/v1/data/{*address}", patch(documents::patch)),
         ("post", "/v1/query/{*address}", post(queries::run)),
         ("post", BATCH, post(batch::run)),
+        ("post", TRANSACTION, post(transaction::run)),
         ("post", "/v1/sessions", post(sessions::grant)),
         ("get", "/v1/keyspaces", get(keyspaces::list)),
         ("get", "/v1/keyspaces/{name}", get(keyspaces::show)),
@@ -277,6 +283,7 @@ const DATA: &str = "/v1/data/";
 const QUERY: &str = "/v1/query/";
 const GROUPS: &str = "/v1/groups";
 const BATCH: &str = "/v1/batch";
+const TRANSACTION: &str = "/v1/transaction";
 /// Written by hand. A test compares it with `table`.
 const DESCRIPTION: &str = include_str!("api/openapi.json");
 /// The same API, described for people. Tests check that it names every operation and parameter.
@@ -284,6 +291,8 @@ const DESCRIPTION: &str = include_str!("api/openapi.json");
 const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
 /// Largest body in bytes: a value of the largest size, and what surrounds it.
 const BODY_BYTES_MAX: usize = 2 << 20;
+/// The same for the values of a transaction.
+const TRANSACTION_BODY_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 /// Largest body in bytes that is read before the caller is authenticated. Most values are smaller.
 const UNAUTHENTICATED_BODY_BYTES_MAX: u64 = 16 << 10;
 /// Status of the response after a keyspace was created.
@@ -298,6 +307,7 @@ mod tests {
     use shoal_protocol::client::{BATCH_COUNT_MAX, SCAN_LIMIT_MAX};
     use shoal_protocol::object::{Limits, PATCH_PARTS_MAX};
     use shoal_protocol::query::CONDITIONS_MAX;
+    use shoal_protocol::transaction::ACTIONS_COUNT_MAX;
 
     use super::*;
 
@@ -350,6 +360,7 @@ mod tests {
             ("/parameters/timeout_ms/schema/maximum", u32::MAX.into()),
             ("/parameters/expires_in/schema/maximum", u32::MAX.into()),
             ("/requestBodies/Batch/content/application~1json/schema/maxItems", BATCH_COUNT_MAX as u64),
+            ("/schemas/Transaction/properties/actions/maxItems", ACTIONS_COUNT_MAX as u64),
             ("/schemas/Query/properties/limit/maximum", SCAN_LIMIT_MAX.into()),
             ("/schemas/Where/maxProperties", CONDITIONS_MAX as u64),
             ("/schemas/Patch/anyOf/1/maxItems", PATCH_PARTS_MAX as u64),

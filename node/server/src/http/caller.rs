@@ -179,6 +179,7 @@ fn may_write(request: &ClientRequest) -> bool {
         }
         ClientRequest::Access(AccessRequest::Caller) => false,
         ClientRequest::Access(AccessRequest::Group(request)) => request.is_write(),
+        ClientRequest::Transaction(transaction) => !transaction.is_read_only(),
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,
     }
 }

@@ -114,6 +114,18 @@ impl Problem {
         self.status.is_client_error() && self.retry_after_ms.is_none()
     }
 
+    pub(super) fn into_detail(self) -> String {
+        self.detail
+    }
+
+    /// Returns a JSON object without the status, as a part of another error.
+    pub(super) fn into_members(self) -> serde_json::Value {
+        let mut members = *self.more;
+        members["code"] = self.code.into();
+        members["detail"] = self.detail.into();
+        members
+    }
+
     /// Returns the JSON form.
     pub(super) fn document(&self) -> ProblemDocument<'_> {
         let Self { status, code, detail, retry_after_ms, weak, more } = self;
@@ -152,8 +164,8 @@ impl From<RequestError> for Problem {
             }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
             "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
-            "superseded" | "counter_changed" | "last_admin" | "number_too_early" => StatusCode::CONFLICT,
-            "number_reused" => StatusCode::UNPROCESSABLE_ENTITY,
+            "superseded" | "counter_changed" | "last_admin" | "number_too_early" | "conflict" => StatusCode::CONFLICT,
+            "number_reused" | "idempotency_key_reused" => StatusCode::UNPROCESSABLE_ENTITY,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "quota_exceeded" if matches!(error, RequestError::QuotaExceeded { quota: Quota::StoredBytes, .. }) => {
                 StatusCode::INSUFFICIENT_STORAGE

@@ -30,8 +30,8 @@ use crate::json::minify;
 /// What a write says beside its change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Terms {
-    condition: Option<Condition>,
-    fence: Option<Version>,
+    pub(super) condition: Option<Condition>,
+    pub(super) fence: Option<Version>,
     pub(super) idempotency_key: Option<IdempotencyKey>,
 }
 
@@ -85,12 +85,13 @@ impl Terms {
 
     /// Removes the members of a JSON operation that say the same as the headers.
     pub(super) fn take(members: &mut JsonMembers) -> Result<Self, String> {
-        let condition = match (take(members, "if_version")?, take(members, "if_absent")?) {
-            (Some(_), Some(_)) => return Err("use either `if_version` or `if_absent`".into()),
-            (Some(version), None) => Some(Condition::Version(version)),
-            (None, Some(true)) => Some(Condition::Absent),
-            (None, Some(false)) => return Err("if_absent: must be `true`".into()),
-            (None, None) => None,
+        let condition = match (take(members, "if_version")?, take(members, "if_absent")?, take(members, "if_present")?)
+        {
+            (None, None, None) => None,
+            (Some(version), None, None) => Some(Condition::Version(version)),
+            (None, Some(true), None) => Some(Condition::Absent),
+            (None, None, Some(true)) => Some(Condition::Present),
+            _ => return Err("use one of `if_version`, `if_absent: true` and `if_present: true`".into()),
         };
         let idempotency_key =
             take::<String>(members, "idempotency_key")?.map(|text| parse_idempotency_key(&text)).transpose()?;
@@ -159,7 +160,7 @@ impl RequestedChange {
         }
     }
 
-    fn conditional(self, condition: Option<Condition>) -> Result<Change, Problem> {
+    pub(super) fn conditional(self, condition: Option<Condition>) -> Result<Change, Problem> {
         let or_always = condition.unwrap_or(Condition::Always);
         match (self, condition) {
             (Self::Operation(Operation::Replace { value }), _) => Ok(Change::Put { value, condition: or_always }),
@@ -195,16 +196,10 @@ impl AddressedObject {
         let block_rest = if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
         let change = change.conditional(terms.condition)?;
         let is_acquire = matches!(change, Change::Acquire { .. });
-        let own = || {
-            Ok::<_, Problem>(IdempotencyKey {
-                slot: getrandom::u64().map_err(Problem::damaged)?,
-                stamp: Stamp::of(caller.now()),
-            })
-        };
         let write = ConditionalWrite {
             change,
             fence: terms.fence,
-            idempotency_key: terms.idempotency_key.map_or_else(own, Ok)?,
+            idempotency_key: terms.idempotency_key.map_or_else(|| new_idempotency_key(caller), Ok)?,
         };
 
         let proposal = Proposal { place: self.place.clone(), write: Some(Box::new(write)), is_failover: false };
@@ -283,7 +278,12 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
     }
 }
 
-fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
+/// Returns an idempotency key for a request that has none.
+pub(super) fn new_idempotency_key(caller: &HttpCaller) -> Result<IdempotencyKey, Problem> {
+    Ok(IdempotencyKey { slot: getrandom::u64().map_err(Problem::damaged)?, stamp: Stamp::of(caller.now()) })
+}
+
+pub(super) fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
     let parse = |(slot, stamp): (&str, &str)| {
         Some(IdempotencyKey { slot: u64::from_str_radix(slot, 16).ok()?, stamp: Stamp(stamp.parse().ok()?) })
     };

@@ -43,6 +43,14 @@ pub(super) struct QueryParameters {
     pub(super) timeout_ms: Option<u32>,
 }
 
+/// Parameters of a transaction. All else is in its body.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct TransactionParameters {
+    pub(super) timeout_ms: Option<u32>,
+}
+
 /// How the content of a key is read and written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
@@ -171,7 +179,7 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::{BATCH, DATA, DESCRIPTION, MANUAL, QUERY};
+    use super::super::{BATCH, DATA, DESCRIPTION, MANUAL, QUERY, TRANSACTION};
     use super::*;
 
     /// Returns the names of the parameters that a request accepts.
@@ -179,6 +187,7 @@ mod tests {
         let defaults = match method {
             _ if path.ends_with("}/collections") => json!(CollectionsParameters::default()),
             _ if path.starts_with(QUERY) => json!(QueryParameters::default()),
+            _ if path == TRANSACTION => json!(TransactionParameters::default()),
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),
             "get" if path.ends_with('/') => json!(ListParameters::default()),
             "get" => json!(ReadParameters::default()),

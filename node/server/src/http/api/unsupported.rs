@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use super::conditional::{FENCE, IDEMPOTENCY_KEY, NOT_CONSISTENT};
 use super::parameters::{self, NoParameters};
 use super::sessions::SESSION;
-use super::{BATCH, CONTEXT, DATA, GROUPS, Problem, QUERY};
+use super::{BATCH, CONTEXT, DATA, GROUPS, Problem, QUERY, TRANSACTION};
 
 /// Refuses a request with a header or parameter that is not supported.
 pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
@@ -40,14 +40,14 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     let is_data = uri.path().starts_with(DATA);
     let is_taken = |name: &HeaderName| {
         is_data && (*name == CONTEXT || [SESSION, FENCE, IDEMPOTENCY_KEY].contains(name) && !is_read)
-            || *name == IDEMPOTENCY_KEY && !is_read && uri.path().starts_with(GROUPS)
+            || *name == IDEMPOTENCY_KEY && !is_read && (uri.path().starts_with(GROUPS) || uri.path() == TRANSACTION)
     };
     if let Some(name) = headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name)) {
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
     let lists_collections =
         uri.path().strip_prefix("/v1/keyspaces/").is_some_and(|rest| rest.split('/').nth(1) == Some("collections"));
-    if !is_data && uri.path() != BATCH && !uri.path().starts_with(QUERY) && !lists_collections {
+    if !is_data && ![BATCH, TRANSACTION].contains(&uri.path()) && !uri.path().starts_with(QUERY) && !lists_collections {
         let NoParameters {} = parameters::read(uri)?;
     }
     Ok(())

@@ -147,6 +147,29 @@ def documents(shoal):
     expect(sorted(response.get("code", "") for response in responses), ["", "bad_query", "bad_request", "unmatched"])
 
 
+def transactions(shoal):
+    def commit(*actions, **members):
+        return shoal.call("POST", "/v1/transaction", {"actions": actions, **members})[:2]
+
+    # A repetition gets the same response, and has no effect.
+    sale = [{"at": "core/shop/sold", "add": 1, "most": 1}, {"at": "core/shop/order", "put": [1], "if_absent": True}]
+    key = f"7:{time.time_ns() // 1000}"
+    status, response = commit(*sale, idempotency_key=key)
+    expect((status, response["results"][0]["value"]), (200, 1))
+    expect(commit(*sale, idempotency_key=key), (status, response))
+    expect(commit(sale[1], idempotency_key=key)[0], 422)
+
+    status, problem = commit({"at": "core/shop/note", "put": 1}, *sale)
+    unmet = [(one["index"], one["at"], one["code"]) for one in problem["unmet"]]
+    expect((status, unmet), (409, [(1, "core/shop/sold", "too_much"), (2, "core/shop/order", "exists")]))
+    expect(commit({"at": "core/shop/note", "put": 1}, {"at": "app/shop/note", "put": 1})[0], 400)
+    order, note = commit({"at": "core/shop/order", "get": True}, {"at": "core/shop/note", "get": True})[1]["results"]
+    expect((order["record"]["values"], note), ([{"json": [1]}], {"version": None}))
+
+    # The body may be larger than that of other requests.
+    succeed(shoal, "POST", "/v1/transaction", b'[{"at": "core/shop/note", "get": true}]' + b" " * (3 << 20))
+
+
 def queries(shoal):
     def pages(scope, **query):
         while True:
@@ -395,6 +418,7 @@ def main():
 
     documents(shoal)
     queries(shoal)
+    transactions(shoal)
     groups(*(Described(sys.argv[5], description, token) for token in sys.argv[6:]))
 
     # Every described operation has responded by now, and takes exactly the described parameters.

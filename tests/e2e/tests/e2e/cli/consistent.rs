@@ -38,6 +38,17 @@ fn names_are_unique_and_stock_stays_above_its_bound() {
     dev.run(&["put", "app/names/ada", "1", "--if-absent"]).fails("usage", 2);
     dev.run(&["counter", "add", "core/stock/lamp", "1"]).fails("bad_request", 2);
     assert_eq!(dev.run(&["get", "core/stock/lamp"]).ok(), "1\n");
+
+    // A transaction sells the last lamp, and the next one writes no order.
+    let sell = |order: &str| {
+        let actions = json!([{ "at": "core/stock/lamp", "add": -1, "least": 0 }, { "at": order, "put": "lamp" }]);
+        dev.place.run_with(&["transaction"], actions.to_string().as_bytes())
+    };
+    sell("core/orders/1").ok();
+    sell("core/orders/2").fails("refused", 5);
+    sell("app/orders/2").fails("usage", 2);
+    let shown = dev.run(&["snapshot", "core/stock/lamp", "core/orders/1", "core/orders/2"]).ok();
+    assert_eq!(Vec::from_iter(shown.lines().filter_map(|line| line.rsplit('\t').next())), ["0", "\"lamp\"", "absent"]);
 }
 
 #[test]

@@ -1,0 +1,74 @@
+//! Several keys of consistent keyspaces at once: the commands `transaction` and `snapshot`.
+
+use shoal_client::{Action, ActionKind, Client};
+use shoal_protocol::address::Address;
+use shoal_server::json::reports::plain;
+use shoal_server::{JsonAction, JsonTransaction};
+
+use super::conditional::versioned;
+use crate::connection::{Connect, address};
+use crate::terminal::failure::{Failure, SYSTEM};
+use crate::terminal::output::Output;
+use crate::terminal::value::source;
+
+/// Change up to 100 keys of consistent keyspaces: all of them, or none.
+///
+/// The input is a JSON list of actions, each on another key. An action is a put, document, patch, add, delete, check or get:
+///
+/// [{"at": "core/stock/lamp", "add": -1, "least": 0}, {"at": "core/orders/17", "put": "lamp", "if_absent": true}]
+#[derive(Debug, clap::Args)]
+pub(crate) struct TransactionArgs {
+    /// The file with the actions; `-` reads standard input.
+    #[arg(default_value = "-")]
+    file: String,
+}
+
+/// Read up to 100 keys of consistent keyspaces as they were at one moment.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SnapshotArgs {
+    /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
+    #[arg(value_parser = address, required = true, value_name = "ADDRESS")]
+    addresses: Vec<Address>,
+}
+
+pub(crate) async fn run(args: TransactionArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let text = source(&if args.file == "-" { args.file } else { format!("@{}", args.file) })?;
+    let client = connect.open().await?;
+    let transaction = JsonTransaction::parse(&text, client.time()).map_err(shoal_client::Error::from)?;
+    commit(&client, &transaction, out).await
+}
+
+pub(crate) async fn snapshot(args: SnapshotArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let get = |address: Address| JsonAction { at: address.to_string(), address, kind: ActionKind::Get, fence: None };
+    let transaction = JsonTransaction { idempotency_key: None, actions: args.addresses.into_iter().map(get).collect() };
+    commit(&connect.open().await?, &transaction, out).await
+}
+
+async fn commit(client: &Client, transaction: &JsonTransaction, out: &mut Output) -> Result<(), Failure> {
+    let mut actions = Vec::new();
+    for JsonAction { address, kind, fence, .. } in &transaction.actions {
+        let key = versioned(client, address).await?;
+        actions.push(Action::new(&fence.map_or_else(|| key.clone(), |fence| key.fenced(fence)), kind.clone()));
+    }
+    let results = match transaction.idempotency_key {
+        Some(idempotency_key) => client.commit_once(idempotency_key, actions).await.map_err(|error| {
+            if error.may_have_happened() { Failure::from(error).hint(SAFE_TO_REPEAT) } else { error.into() }
+        })?,
+        None => client.commit(actions).await?,
+    };
+    if out.is_json() {
+        return out.document(&transaction.response(&results).map_err(|error| Failure::new(SYSTEM, error))?);
+    }
+
+    // Values can be too long for the columns of a table.
+    for (action, result) in transaction.actions.iter().zip(&results) {
+        let version = result.version.map_or_else(|| "absent".to_owned(), |version| version.to_string());
+        match result.value.as_ref().map(plain).or(result.number.map(|number| number.to_string())) {
+            Some(value) => out.line(format_args!("{}\t{version}\t{value}", action.address))?,
+            None => out.line(format_args!("{}\t{version}", action.address))?,
+        }
+    }
+    Ok(())
+}
+
+const SAFE_TO_REPEAT: &str = "read the keys, or run the command again: with the same `idempotency_key` it counts once";
