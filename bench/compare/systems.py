@@ -13,6 +13,9 @@ import servers
 from peers import START_SECONDS, PostgresServers, find, stop, wait_until
 from servers import ROOT, fail, free_ports
 
+#: The number of keys between which all clients make transfers.
+CONTENDED_KEYS = 10
+
 
 class Peer:
     """A system that is measured with the load generator in `load`. `interface` is its name there."""
@@ -220,6 +223,10 @@ class Shoal(Peer):
     def run_once(self, clients, options, number, mix, keys):
         if options.http:
             return super().run_once(clients, options, number, mix, keys)
+        # An earlier program may lack a workload.
+        usage = subprocess.check_output([self.program, "bench", "--help"], text=True)
+        if not (mix := [op for op in mix if f"- {op}:" in usage]):
+            return {}
         arguments = ["bench", "--clients", clients, "--rounds", 1, "--seconds", options.seconds]
         arguments += ["--keys", keys, "--value-bytes", options.value_bytes, *(word for op in mix for word in ("--mix", op))]
         arguments += ["--connections", clients] * options.own_connections
@@ -239,6 +246,30 @@ class Shoal(Peer):
         [phase] = self.servers.run(*arguments) or fail("shoal bench failed")
         killer.join()
         return fail(f"{phase['errors']} additions failed") if phase["errors"] else phase["latency_us"]["max"] / 1e6
+
+    def blocked_seconds(self):
+        """Starts the killed node, and kills it again while it coordinates transfers. Returns the time until each key has taken a write."""
+
+        def write_all(node):
+            writes = [{"at": f"cache/bench-number-{n:08}", "add": 0} for n in range(CONTENDED_KEYS)]
+            headers = {"Authorization": f"Bearer {self.credential}"}
+            request = urllib.request.Request(f"http://{self.endpoints[node]}/v1/batch", json.dumps(writes).encode(), headers)
+            with contextlib.suppress(OSError), urllib.request.urlopen(request, timeout=START_SECONDS) as response:
+                return all(result["status"] == 200 for result in json.load(response))
+            return False
+
+        self.processes[1].wait()
+        self.servers.start(1)
+        wait_until(lambda: write_all(1), self.processes, "Shoal")
+        arguments = ["--via", self.endpoints[1], "bench", "--mix", "transfer", "--keys", CONTENDED_KEYS, "--seconds", 60]
+        with self.servers.begin(*arguments) as load:
+            time.sleep(5)
+            if load.poll() is not None:
+                fail("shoal bench failed")
+            self.processes[1].kill()
+            began = time.monotonic()
+            load.kill()
+        return time.monotonic() - began if write_all(0) else fail("the keys stay blocked")
 
 
 def memory_bytes(pids):

@@ -8,7 +8,10 @@ use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_client::{Client, Collection, Condition, Element, Error, Key, Keyspace, Scan, Value, Version, value};
+use shoal_client::{
+    Action, ActionKind, Change, Client, Collection, Condition, Element, Error, Key, Keyspace, Scan, Value, Version,
+    value,
+};
 use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
 use shoal_protocol::object::{Conflict, Operation, Patch};
 
@@ -18,6 +21,7 @@ use crate::terminal::failure::Failure;
 
 /// The keys of one mix, used over one connection to each node.
 pub(super) struct Keys {
+    client: Client,
     keyspace: Keyspace,
     /// Empty if the keyspace has no collections.
     collections: Vec<Collection>,
@@ -39,7 +43,10 @@ impl Keys {
             Failure::usage(format!("`{}` {wrong}", args.keyspace))
                 .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
         };
-        let is_conditional = matches!(mix, Mix::Replace | Mix::Add | Mix::Update);
+        if (mix == Mix::Pair && args.keys < 2 * args.clients) || (mix == Mix::Transfer && args.keys < 2) {
+            return Err(Failure::usage("--keys: `transfer` needs two keys, and `pair` two for each client"));
+        }
+        let is_conditional = matches!(mix, Mix::Replace | Mix::Add | Mix::Update | Mix::Pair | Mix::Transfer);
         match spec.kind {
             KeyspaceKind::Merging { .. } if is_conditional => {
                 return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
@@ -48,7 +55,9 @@ impl Keys {
                 return Err(other("keeps siblings, where a put is a read and a write"));
             }
             KeyspaceKind::Consistent if !is_conditional && !matches!(mix, Mix::Get | Mix::C) => {
-                return Err(other("is consistent, and takes only the mixes replace, add, update, get and c"));
+                return Err(other(
+                    "is consistent, and takes only the mixes replace, add, update, pair, transfer, get and c",
+                ));
             }
             KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => {}
         }
@@ -68,6 +77,7 @@ impl Keys {
 
         let prefix = match mix.content() {
             Content::Register => "bench",
+            Content::Paired => "bench-pair",
             Content::Counter => "bench-counter",
             Content::Set => "bench-set",
             Content::Number => "bench-number",
@@ -75,6 +85,7 @@ impl Keys {
             Content::Document => "bench-document",
         };
         let mut keys = Self {
+            client: client.clone(),
             keyspace,
             collections,
             prefix,
@@ -93,15 +104,42 @@ impl Keys {
         }
     }
 
-    /// Writes a value if the key still has the version of the last write. The version is read first if it is not known.
+    /// Writes a value if the key still has the version of the last write.
     pub(super) async fn replace(&self, number: u64, value: Value) -> Result<(), Error> {
-        let (key, known) = (self.first[number as usize].versioned(), &self.versions[number as usize]);
-        let version = match known.take() {
-            Some(version) => Some(version),
-            None => key.read().await?.version(),
-        };
-        known.set(Some(key.put_value(value, version.map_or(Condition::Absent, Condition::Version)).await?));
+        let condition = self.unchanged(number).await?;
+        let version = self.first[number as usize].versioned().put_value(value, condition).await?;
+        self.versions[number as usize].set(Some(version));
         Ok(())
+    }
+
+    /// Does the same with two keys in one transaction.
+    pub(super) async fn replace_pair(&self, numbers: [u64; 2], value: Value) -> Result<(), Error> {
+        let mut actions = Vec::new();
+        for number in numbers {
+            let put = Change::Put { value: value.clone(), condition: self.unchanged(number).await? };
+            actions.push(Action::new(&self.first[number as usize].versioned(), ActionKind::Write(put)));
+        }
+        for (number, result) in numbers.into_iter().zip(self.client.commit(actions).await?) {
+            self.versions[number as usize].set(result.version);
+        }
+        Ok(())
+    }
+
+    /// Returns the condition for the next write of a key. Its version is read if it is not known.
+    async fn unchanged(&self, number: u64) -> Result<Condition, Error> {
+        let version = match self.versions[number as usize].take() {
+            Some(version) => Some(version),
+            None => self.first[number as usize].versioned().read().await?.version(),
+        };
+        Ok(version.map_or(Condition::Absent, Condition::Version))
+    }
+
+    /// Moves 1 from a key to any other one.
+    pub(super) async fn transfer(&self, from: u64, rng: &mut ChaCha8Rng) -> Result<(), Error> {
+        let count = self.first.len() as u64;
+        let to = (from + 1 + rng.next_u64() % (count - 1)) % count;
+        let add = |number: u64, by| Action::add(&self.first[number as usize].versioned(), by, ..);
+        self.client.commit([add(from, -1), add(to, 1)]).await.map(drop)
     }
 
     /// Returns the collection of a key; `None` if the keyspace has no collections.
@@ -140,7 +178,9 @@ impl Keys {
             Ok::<Vec<Operation>, Error>(match mix.content() {
                 Content::Json => vec![put_json(args.value_bytes as usize, &mut rng.borrow_mut())],
                 Content::Document => vec![patch(args.fields.max(FIELDS_MIN), is_whole, &mut rng.borrow_mut())?],
-                Content::Register => vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }],
+                Content::Register | Content::Paired => {
+                    vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }]
+                }
                 Content::Number => Vec::new(),
                 Content::Counter => vec![Operation::CounterAdd { by: 1 }],
                 Content::Set => {

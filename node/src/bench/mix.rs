@@ -44,12 +44,18 @@ pub(super) enum Mix {
     /// Only increments of numbers by a get and a put by version, repeated until no other write comes in between. Needs a
     /// consistent keyspace; with `--keys 1` all clients contend.
     Update,
+    /// Only transactions of two puts by version, each client to keys of its own. Needs a consistent keyspace.
+    Pair,
+    /// Only transactions that subtract from one number and add to another. Needs a consistent keyspace.
+    Transfer,
 }
 
 /// The type of the values of a mix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     Register,
+    /// Registers of their own, because other mixes would change their versions.
+    Paired,
     Counter,
     Set,
     Number,
@@ -76,6 +82,8 @@ pub(super) enum BenchAction {
     Replace,
     Add,
     Update,
+    Pair,
+    Transfer,
 }
 
 /// How often each key is used.
@@ -112,6 +120,8 @@ impl Mix {
             Self::Replace => &[(BenchAction::Replace, 100)],
             Self::Add => &[(BenchAction::Add, 100)],
             Self::Update => &[(BenchAction::Update, 100)],
+            Self::Pair => &[(BenchAction::Pair, 100)],
+            Self::Transfer => &[(BenchAction::Transfer, 100)],
         }
     }
 
@@ -131,7 +141,8 @@ impl Mix {
             Self::Put | Self::Get | Self::A | Self::B | Self::C | Self::D | Self::E | Self::F | Self::Replace => {
                 Content::Register
             }
-            Self::Add | Self::Update => Content::Number,
+            Self::Add | Self::Update | Self::Transfer => Content::Number,
+            Self::Pair => Content::Paired,
             Self::Counter => Content::Counter,
             Self::Set => Content::Set,
             Self::Json => Content::Json,
@@ -145,7 +156,7 @@ impl Mix {
             Self::Put | Self::Get | Self::Counter | Self::Set | Self::Replace | Self::Add | Self::Update => {
                 Distribution::Uniform
             }
-            Self::Json | Self::Patch | Self::Find => Distribution::Uniform,
+            Self::Json | Self::Patch | Self::Find | Self::Pair | Self::Transfer => Distribution::Uniform,
             Self::A | Self::B | Self::C | Self::E | Self::F => Distribution::Zipf,
             Self::D => Distribution::Latest,
         }
@@ -167,6 +178,8 @@ impl BenchAction {
             Self::Replace => "replace",
             Self::Add => "add",
             Self::Update => "update",
+            Self::Pair => "pair",
+            Self::Transfer => "transfer",
         }
     }
 }

@@ -81,6 +81,10 @@ impl Phase {
             let action = self.mix.choose(&mut rng);
             let done = if action == BenchAction::Replace {
                 keys.replace(self.own_key(number, &mut rng), value::bytes(bytes.clone())).await
+            } else if action == BenchAction::Pair {
+                let (first, clients) = (self.own_key(number, &mut rng), u64::from(self.args.clients));
+                let second = (first + clients) % (u64::from(self.args.keys) / clients * clients);
+                keys.replace_pair([first, second], value::bytes(bytes.clone())).await
             } else {
                 self.perform(action, keys, &mut bytes, &mut rng).await
             };
@@ -134,6 +138,8 @@ impl Phase {
             | BenchAction::Find
             | BenchAction::Replace
             | BenchAction::Add
+            | BenchAction::Pair
+            | BenchAction::Transfer
             | BenchAction::Update => distribution.choose(self.args.keys.into(), rng),
         };
 
@@ -148,7 +154,8 @@ impl Phase {
         }
 
         let operation = match action {
-            BenchAction::Get | BenchAction::Scan | BenchAction::Replace => return Ok(()),
+            BenchAction::Get | BenchAction::Scan | BenchAction::Replace | BenchAction::Pair => return Ok(()),
+            BenchAction::Transfer => return keys.transfer(number, rng).await,
             BenchAction::Add => return key.versioned().add(1, ..).await.map(drop),
             BenchAction::Update => {
                 return key.versioned().update(|number: Option<i64>| number.unwrap_or(0) + 1).await.map(drop);

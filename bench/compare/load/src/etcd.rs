@@ -54,15 +54,15 @@ struct KeyValue {
     value: Vec<u8>,
 }
 
-/// A put if the key has a revision, and otherwise a read.
+/// Puts if the keys have their revisions, and otherwise reads.
 #[derive(Clone, PartialEq, Message)]
 struct TxnRequest {
-    #[prost(message, tag = "1")]
-    compare: Option<Compare>,
-    #[prost(message, tag = "2")]
-    success: Option<RequestOp>,
-    #[prost(message, tag = "3")]
-    failure: Option<RequestOp>,
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    failure: Vec<RequestOp>,
 }
 
 /// Without the field `result`, so it asks for equality.
@@ -90,8 +90,8 @@ struct TxnResponse {
     header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
     succeeded: bool,
-    #[prost(message, tag = "3")]
-    response: Option<ResponseOp>,
+    #[prost(message, repeated, tag = "3")]
+    responses: Vec<ResponseOp>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -129,19 +129,27 @@ impl Member {
         Ok(!self.call::<RangeResponse>("Range", &RangeRequest { key, end }).await?.pairs.is_empty())
     }
 
-    /// Writes a value if the key has `revision`. Returns whether it had, and the key's revision afterwards.
-    pub async fn replace(&mut self, key: Vec<u8>, revision: i64, value: Vec<u8>) -> Outcome<(bool, i64)> {
-        let request = TxnRequest {
-            compare: Some(Compare { target: TARGET_MOD_REVISION, key: key.clone(), mod_revision: Some(revision) }),
-            success: Some(RequestOp { range: None, put: Some(PutRequest { key: key.clone(), value }) }),
-            failure: Some(RequestOp { range: Some(RangeRequest { key, end: Vec::new() }), put: None }),
-        };
-        let response = self.call::<TxnResponse>("Txn", &request).await?;
-        if response.succeeded {
-            return Ok((true, response.header.ok_or("a response without a header")?.revision));
+    /// Writes a value to all keys if each has its revision. Returns whether they had, and updates the revisions.
+    pub async fn replace(&mut self, keys: &mut [(Vec<u8>, i64)], value: &[u8]) -> Outcome<bool> {
+        let mut request = TxnRequest::default();
+        for (key, revision) in keys.iter().cloned() {
+            request.compare.push(Compare {
+                target: TARGET_MOD_REVISION,
+                key: key.clone(),
+                mod_revision: Some(revision),
+            });
+            request
+                .success
+                .push(RequestOp { range: None, put: Some(PutRequest { key: key.clone(), value: value.to_vec() }) });
+            request.failure.push(RequestOp { range: Some(RangeRequest { key, end: Vec::new() }), put: None });
         }
-        let found = response.response.and_then(|response| response.range?.pairs.pop());
-        Ok((false, found.map_or(0, |pair| pair.mod_revision)))
+        let TxnResponse { header, succeeded, responses } = self.call::<TxnResponse>("Txn", &request).await?;
+        let written = header.ok_or("a response without a header")?.revision;
+        for ((_, revision), response) in keys.iter_mut().zip(responses) {
+            let found = response.range.and_then(|mut range| range.pairs.pop());
+            *revision = if succeeded { written } else { found.map_or(0, |pair| pair.mod_revision) };
+        }
+        Ok(succeeded)
     }
 
     /// Returns the revision of a key's last write.

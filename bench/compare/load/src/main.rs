@@ -163,7 +163,7 @@ async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()>
 
 async fn phase(mix: Mix, connections: &[Connection], keys_count: &Rc<Cell<u32>>, options: &Options) -> Outcome<()> {
     let mut revisions = vec![0; options.keys as usize];
-    if let (Mix::Replace, Connection::Etcd(member)) = (mix, &mut connections[0].clone()) {
+    if let (Mix::Replace | Mix::Pair, Connection::Etcd(member)) = (mix, &mut connections[0].clone()) {
         for (n, revision) in (0..).zip(&mut revisions) {
             *revision = member.revision(key(n)).await?;
         }
@@ -221,11 +221,16 @@ async fn closed_loop(mix: Mix, client: Client, options: &Options, end: Instant) 
     while Instant::now() < end {
         let action = mix.draw_action(&mut dice);
         let n = match (mix, action) {
-            (Mix::Replace, _) => {
+            (Mix::Replace | Mix::Pair, _) => {
                 (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients + client) % options.keys
             }
             (_, Action::Insert) => keys_count.replace(keys_count.get() + 1),
             _ => mix.draw_key(keys_count.get(), &mut dice),
+        };
+        let numbers: &[u32] = match mix {
+            Mix::Pair => &[n, (n + options.clients) % (options.keys / options.clients * options.clients)],
+            Mix::Transfer => &[n, (n + 1 + dice.next_u32() % (options.keys - 1)) % options.keys],
+            _ => &[n],
         };
         if let Some(front) = value.first_chunk_mut() {
             *front = dice.next_u64().to_be_bytes();
@@ -242,8 +247,8 @@ async fn closed_loop(mix: Mix, client: Client, options: &Options, end: Instant) 
             Action::Modify => {
                 connection.get(key.clone()).await.and_then(found).and(connection.put(key, value.clone()).await)
             }
-            Action::Replace => connection.replace(&key, &mut revisions[n as usize], &value).await,
-            Action::Update => connection.update(&key, &value).await,
+            Action::Replace => connection.replace(numbers, &mut revisions, &value).await,
+            Action::Update => connection.update(n, &mut revisions, &value).await,
         };
         match response {
             Ok(()) => done.latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)),
@@ -263,21 +268,22 @@ impl Connection {
         }
     }
 
-    /// Writes a value by revision, again and again until no other write has come in between.
-    async fn replace(&mut self, key: &[u8], revision: &mut i64, value: &[u8]) -> Outcome<()> {
+    /// Writes a value to some keys by their revisions, again and again until no other write has come in between.
+    async fn replace(&mut self, numbers: &[u32], revisions: &mut [i64], value: &[u8]) -> Outcome<()> {
         let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
-        let mut is_written = false;
-        while !is_written {
-            (is_written, *revision) = member.replace(key.to_vec(), *revision, value.to_vec()).await?;
+        let mut keys: Vec<_> = numbers.iter().map(|&n| (key(n), revisions[n as usize])).collect();
+        while !member.replace(&mut keys, value).await? {}
+        for (&n, (_, revision)) in numbers.iter().zip(keys) {
+            revisions[n as usize] = revision;
         }
         Ok(())
     }
 
     /// Reads a key, and writes it by the revision that was read. A refused write returns the new revision.
-    async fn update(&mut self, key: &[u8], value: &[u8]) -> Outcome<()> {
+    async fn update(&mut self, n: u32, revisions: &mut [i64], value: &[u8]) -> Outcome<()> {
         let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
-        let mut revision = member.revision(key.to_vec()).await?;
-        self.replace(key, &mut revision, value).await
+        revisions[n as usize] = member.revision(key(n)).await?;
+        self.replace(&[n], revisions, value).await
     }
 
     /// Reads a value. Returns whether there is one.

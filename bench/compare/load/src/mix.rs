@@ -21,6 +21,10 @@ pub enum Mix {
     Add,
     /// A read of any key, and then the same as `add`.
     Update,
+    /// As `replace`, with two keys in one transaction.
+    Pair,
+    /// As `add`, with two keys in one transaction.
+    Transfer,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +51,7 @@ impl Mix {
             Self::D => either(95, Action::Get, Action::Insert),
             Self::E => either(95, Action::Scan, Action::Insert),
             Self::F => either(50, Action::Get, Action::Modify),
-            Self::Replace | Self::Add => Action::Replace,
+            Self::Replace | Self::Add | Self::Pair | Self::Transfer => Action::Replace,
             Self::Update => Action::Update,
         }
     }
@@ -59,7 +63,9 @@ impl Mix {
         match self {
             Self::A | Self::B | Self::C | Self::E | Self::F => rank() - 1,
             Self::D => count - rank(),
-            Self::Put | Self::Get | Self::Replace | Self::Add | Self::Update => dice.next_u32() % count,
+            Self::Put | Self::Get | Self::Replace | Self::Add | Self::Update | Self::Pair | Self::Transfer => {
+                dice.next_u32() % count
+            }
         }
     }
 }
