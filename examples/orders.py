@@ -5,16 +5,25 @@
 
 Each customer has a collection, and each order is a document in it. So the orders spread over all nodes, and a query about one
 customer goes to one set of replicas. A key begins with the time of its order, so a range of keys is a range of time.
+
+Orders and stock are in consistent keyspaces, and change together in transactions. So no article is sold twice, or reserved for
+an order that does not exist.
 """
 
 import secrets
+from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
-from shoal_client import Address, Client, Document, Operation, Page, ShoalError
+from shoal_client import Address, Client, Document, Page, ShoalError, Transaction
 
 KEYSPACE = "orders"
+STOCK = "stock"
+
+
+class OutOfStock(Exception):
+    """An order was not placed. The arguments are the articles of which too few are left."""
 
 
 def timestamp(time: datetime) -> str:
@@ -22,39 +31,87 @@ def timestamp(time: datetime) -> str:
     return time.astimezone(timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def quantities(items: list[dict[str, Any]]) -> Counter[str]:
+    """Adds up the items by article, because a transaction has one action for each key."""
+    sums = Counter[str]()
+    for item in items:
+        sums[item["sku"]] += item["quantity"]
+    return sums
+
+
 class Orders:
     def __init__(self, shoal: Client) -> None:
         self.shoal = shoal
 
     def set_up(self) -> None:
-        """Creates the keyspace and its indexes, unless they exist."""
-        try:
-            # With `delete_wins`, a late patch cannot bring back a part of a deleted order.
-            self.shoal.create_keyspace(KEYSPACE, conflict="delete_wins")
-        except ShoalError as error:
-            if error.code != "keyspace_exists":
-                raise
+        """Creates the keyspaces and their indexes, unless they exist."""
+        for name, layout in [(KEYSPACE, "collection"), (STOCK, "key")]:
+            try:
+                self.shoal.create_keyspace(name, consistent=True, layout=layout)
+            except ShoalError as error:
+                if error.code != "keyspace_exists":
+                    raise
         self.shoal.create_index(KEYSPACE, ["status", "placed_at"], wait=True)
         self.shoal.create_index(KEYSPACE, "placed_at", across=True, wait=True)
 
-    def place(self, customer: str, items: list[dict[str, Any]], now: datetime) -> str:
-        """Stores an order with its items in one write, and returns its id."""
-        order_id = f"{timestamp(now)}-{secrets.token_hex(8)}"
-        cents = sum(item["cents"] * item["quantity"] for item in items)
-        order = {"status": "open", "placed_at": timestamp(now), "items": items, "cents": cents, "paid_cents": 0}
-        self.shoal.put_document(Address(KEYSPACE, customer, order_id), order)
-        return order_id
+    def restock(self, sku: str, quantity: int) -> None:
+        self.shoal.add(Address(STOCK, sku), quantity)
 
-    def pay(self, customer: str, order_id: str, cents: int) -> None:
-        """Records a payment. Concurrent payments add up, and the client's retries count once."""
-        self.shoal.patch(Address(KEYSPACE, customer, order_id), {"paid_cents": Operation.counter_add(cents)})
+    def in_stock(self, skus: list[str]) -> dict[str, int]:
+        """Returns how many of each article are left, all at the same moment."""
+        entries = self.shoal.snapshot([Address(STOCK, sku) for sku in skus])
+        return {sku: 0 if entry.is_absent else entry.value for sku, entry in zip(skus, entries)}
+
+    @staticmethod
+    def new_id(now: datetime) -> str:
+        return f"{timestamp(now)}_{secrets.token_hex(8)}"
+
+    def place(self, customer: str, order_id: str, items: list[dict[str, Any]]) -> None:
+        """Reserves the items and stores the order, or raises `OutOfStock`. After any other error, call it again with the same id."""
+        cents = sum(item["cents"] * item["quantity"] for item in items)
+        order = {"status": "open", "placed_at": order_id.partition("_")[0], "items": items, "cents": cents, "paid_cents": 0}
+        wanted = quantities(items)
+        reservations = [{"at": Address(STOCK, sku), "add": -quantity, "least": 0} for sku, quantity in wanted.items()]
+        try:
+            self.shoal.commit([*reservations, {"at": Address(KEYSPACE, customer, order_id), "put": order, "if_absent": True}])
+        except ShoalError as error:
+            codes = {unmet["code"] for unmet in error.unmet}
+            if codes == {"too_little"}:
+                raise OutOfStock(*(list(wanted)[unmet["index"]] for unmet in error.unmet)) from None
+            # An order that exists was placed by an earlier call.
+            if "exists" not in codes:
+                raise
+
+    def pay(self, customer: str, order_id: str, cents: int) -> bool:
+        """Records a payment, and returns whether the order exists. Concurrent payments add up."""
+        key = Address(KEYSPACE, customer, order_id)
+
+        def record(tx: Transaction) -> bool:
+            if order := tx.get(key):
+                tx.patch(key, {"paid_cents": order["paid_cents"] + cents})
+            return order is not None
+
+        return self.shoal.transaction(record)
 
     def ship(self, customer: str, order_id: str, parcel: str) -> None:
-        """Changes two fields. A reader sees both changes or neither."""
-        self.shoal.patch(Address(KEYSPACE, customer, order_id), {"status": "shipped", "parcel": parcel})
+        """Marks an open order as shipped, or raises `unmatched` or `absent`. One key needs no transaction."""
+        self.shoal.patch(Address(KEYSPACE, customer, order_id), {"status": "shipped", "parcel": parcel}, where={"status": "open"})
 
-    def delete(self, customer: str, order_id: str) -> None:
-        self.shoal.delete(Address(KEYSPACE, customer, order_id))
+    def cancel(self, customer: str, order_id: str) -> bool:
+        """Deletes an order and returns its items to the stock. Returns false if it is shipped or gone."""
+        key = Address(KEYSPACE, customer, order_id)
+
+        # If the order changes before the commit, this function runs again.
+        def release(tx: Transaction) -> bool:
+            order = tx.get(key)
+            if order is None or order["status"] != "open":
+                return False
+            for sku, quantity in quantities(order["items"]).items():
+                tx.add(Address(STOCK, sku), quantity)
+            tx.delete(key)
+            return True
+
+        return self.shoal.transaction(release)
 
     def open_of(self, customer: str) -> Iterator[Document]:
         """Yields the open orders of a customer, the oldest first, by the index of `status` and `placed_at`."""
@@ -84,14 +141,24 @@ def main(shoal: Client) -> None:
     orders = Orders(shoal)
     orders.set_up()
     monday, tuesday, wednesday, thursday = (datetime(2026, 3, 2, tzinfo=timezone.utc) + timedelta(days) for days in range(4))
-    lamps = [{"sku": "lamp", "quantity": 2, "cents": 1500}]
 
-    shipped, paid, _ = (orders.place("ada", lamps, day) for day in (monday, tuesday, thursday))
-    _, deleted = (orders.place("bob", lamps, day) for day in (wednesday, thursday))
+    def two_lamps(customer: str, day: datetime) -> str:
+        order_id = orders.new_id(day)
+        orders.place(customer, order_id, [{"sku": "lamp", "quantity": 2, "cents": 1500}])
+        return order_id
+
+    orders.restock("lamp", 11)
+    shipped, paid, _ = (two_lamps("ada", day) for day in (monday, tuesday, thursday))
+    _, cancelled = (two_lamps("bob", day) for day in (wednesday, thursday))
+    try:
+        two_lamps("eve", thursday)
+    except OutOfStock as error:
+        print("Out of stock:", *error.args)
     orders.ship("ada", shipped, "P-1")
     orders.pay("ada", paid, 1000)
     orders.pay("ada", paid, 2000)
-    orders.delete("bob", deleted)
+    orders.cancel("bob", cancelled)
+    print("In stock:", orders.in_stock(["lamp"]))
 
     show("Orders since Tuesday:", orders.since(tuesday))
     show("Open orders of Ada:", orders.open_of("ada"))

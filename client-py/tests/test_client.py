@@ -108,7 +108,8 @@ class Blocking(unittest.TestCase):
             orders.main(self.shoal)
         monday, tuesday = "  2026-03-02 ada shipped paid 0 of 3000", "  2026-03-03 ada open paid 3000 of 3000"
         wednesday, thursday = "  2026-03-04 bob open paid 0 of 3000", "  2026-03-05 ada open paid 0 of 3000"
-        expected = ["Orders since Tuesday:", tuesday, wednesday, thursday, "Open orders of Ada:", tuesday, thursday, "Ada owes 6000"]
+        expected = ["Out of stock: lamp", "In stock: {'lamp': 3}"]
+        expected += ["Orders since Tuesday:", tuesday, wednesday, thursday, "Open orders of Ada:", tuesday, thursday, "Ada owes 6000"]
         self.assertEqual(printed.getvalue().splitlines(), [*expected, "History of Ada:", thursday, tuesday, "Next page:", monday])
 
     def document(self, key: str) -> Any:
