@@ -2,7 +2,7 @@
 //! got.
 //!
 //! Shape: `servers` are the nodes and the network between them. `workers` write and read all the time.
-//! `callers` write conditionally and take locks.
+//! `callers` write conditionally and take locks. The clients of `bank` make transactions.
 //! `shoal::chaos` draws the faults, as for `shoal dev`. `history` checks the responses. After each round all nodes
 //! must have recovered. At the end each node must be able to read everything.
 //! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
@@ -10,6 +10,7 @@
 //! choices. But processes run at their own pace, so no two histories are equal.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "nodes are real processes with files")]
 
+mod bank;
 mod callers;
 pub mod history;
 mod servers;
@@ -19,13 +20,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use shoal::chaos::recovery::is_whole;
 use shoal::chaos::storm::{Fault, Round, Storm};
 use shoal_client::{Client, KeyspaceLayout, KeyspaceSpec};
 use shoal_sim::cluster::dice::Dice;
 use shoal_sim::cluster::stage::{CONSISTENT, USUAL};
 
+use self::bank::Bank;
 use self::callers::SharedCalls;
 use self::servers::Servers;
 use self::workers::{KEYSPACE, Work, Worker, read};
@@ -38,6 +40,8 @@ pub struct Report {
     pub metrics: BTreeMap<String, usize>,
     /// The broken promises.
     pub findings: Vec<String>,
+    /// The history of the transactions, for tests/porcupine.
+    pub transactions: serde_json::Value,
 }
 
 /// Number of rounds in which each kind of fault happens once.
@@ -46,7 +50,8 @@ pub const ROUNDS_LEAST: usize = Fault::ALL.len();
 /// Starts a cluster, runs this number of rounds with faults, and checks the responses of all clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
-    live_through(seed, servers, async |dice, servers, probes, work| {
+    let interval = if rounds > ROUNDS_LEAST { BANK_INTERVAL_BUSY } else { BANK_INTERVAL };
+    live_through(seed, servers, interval, async |dice, servers, probes, work| {
         let mut storm = Storm::new(dice.number(), &Fault::ALL, NODES_COUNT);
         for _ in 0..rounds {
             let Round { first, second, lasting } = storm.round();
@@ -67,7 +72,7 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
 pub async fn upgrade(seed: u64, from: &Path) -> Report {
     let own = beside("shoal");
     let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
-    live_through(seed, servers, async |_, servers, probes, work| {
+    live_through(seed, servers, BANK_INTERVAL, async |_, servers, probes, work| {
         for program in [&own, from, &own] {
             for node in 0..UPGRADED_NODES_COUNT {
                 println!("node{node} is replaced by {}", program.display());
@@ -86,6 +91,7 @@ pub async fn upgrade(seed: u64, from: &Path) -> Report {
 async fn live_through(
     seed: u64,
     mut servers: Servers,
+    bank_interval: u64,
     events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work),
 ) -> Report {
     let mut dice = Dice::new(seed);
@@ -111,8 +117,12 @@ async fn live_through(
         work.end();
     };
     let shared = SharedCalls::new();
+    let bank = Bank::new();
+    let transfer =
+        callers.clone().into_iter().map(|(client, seed)| bank.call_randomly(client, !seed, &work, bank_interval));
     let call = callers.into_iter().map(|(client, seed)| shared.call_randomly(client, seed, &work));
-    join3(happen, join_all(workers.into_iter().map(Worker::run)), join_all(call)).await;
+    join4(happen, join_all(workers.into_iter().map(Worker::run)), join_all(call), join_all(transfer)).await;
+    let bank_findings = bank.close(&first).await;
     shared.read_all(&first).await;
 
     let places: Vec<_> = work.history().places().collect();
@@ -129,7 +139,11 @@ async fn live_through(
     for ending in calls.endings() {
         *metrics.entry(ending.into()).or_default() += 1;
     }
-    let report = Report { metrics, findings: [work.findings(), calls.findings()].concat() };
+    for kind in bank.kinds() {
+        *metrics.entry(kind.into()).or_default() += 1;
+    }
+    let findings = [work.findings(), calls.findings(), bank_findings].concat();
+    let report = Report { metrics, findings, transactions: bank.history() };
     if !report.findings.is_empty() {
         println!("data and logs of the nodes are in {}", servers.keep_files().display());
     }
@@ -173,6 +187,9 @@ const UPGRADED_NODES_COUNT: usize = 3;
 const WORKERS_COUNT: usize = 6;
 /// Number of clients that write conditionally.
 const CALLERS_COUNT: usize = 4;
+/// Operations of the workers between two transactions of such a client. Transactions are costly, so only long tests make many.
+const BANK_INTERVAL: u64 = 50;
+const BANK_INTERVAL_BUSY: u64 = 3;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
 const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
 const SPEC: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };

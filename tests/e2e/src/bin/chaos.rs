@@ -2,6 +2,7 @@
 //!
 //! `chaos --seed 7 --rounds 200` takes about an hour. `chaos --upgrade-from PROGRAM` is a part of
 //! `scripts/test upgrade`. The exit code is 0 if no promise was broken, 1 if one was, 2 for wrong usage.
+#![allow(clippy::disallowed_methods, reason = "the history is a real file")]
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,15 +22,21 @@ struct Arguments {
     /// Instead of faults, upgrade from this `shoal` program, go back, and upgrade again.
     #[arg(long)]
     upgrade_from: Option<PathBuf>,
+    /// Write the history of the transactions to this file, for tests/porcupine.
+    #[arg(long)]
+    history: Option<PathBuf>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let Arguments { seed, rounds, upgrade_from } = Arguments::parse();
+    let Arguments { seed, rounds, upgrade_from, history } = Arguments::parse();
     let report = match upgrade_from {
         Some(program) => upgrade(seed, &program.canonicalize().expect("the program exists")).await,
         None => play(seed, rounds).await,
     };
     print!("{report}");
+    if let Some(path) = history {
+        std::fs::write(path, report.transactions.to_string()).expect("the history can be written");
+    }
     if report.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
