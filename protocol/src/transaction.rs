@@ -11,7 +11,7 @@ mod steps;
 use serde::{Deserialize, Serialize};
 
 pub use self::state::{AttemptId, IntentName, PendingWrite, PreparedKey, RecordState, TransactionRecord, WriteIntent};
-pub use self::steps::{StepResult, TransactionStep, intent_patience};
+pub use self::steps::{StepResult, TransactionStep, intent_patience, intent_wait};
 use crate::address::Place;
 use crate::codec;
 use crate::conditional::{Change, Condition, IdempotencyKey, Unmet, Version};

@@ -1,6 +1,6 @@
 //! Paxos proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on each key's replicas.
 //!
-//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`apply`, `ledger`),
+//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`batch`, `apply`, `ledger`),
 //! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
 //! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
 //! `lease_timers` starts a round for a lock that is not renewed.
@@ -10,6 +10,7 @@
 //! its outcome or with `unknown`. Nothing here needs to survive a restart.
 
 mod apply;
+mod batch;
 mod fair_cache;
 mod in_flight;
 mod invariants;
@@ -31,6 +32,7 @@ use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{IntentName, TransactionRecord, TransactionStep};
 
 use self::in_flight::OpenVotes;
 pub use self::ledger::StoredResultLimits;
@@ -94,6 +96,12 @@ pub enum ProposerEffect<T> {
     /// Exchange cluster metadata, because views differ.
     ExchangeMetadata {
         with: NodeId,
+    },
+    /// The proposer's own read has found an intent or open records, whose coordinators may have died.
+    Unsettled {
+        place: Place,
+        intent: Option<IntentName>,
+        records: Vec<TransactionRecord>,
     },
 }
 
@@ -204,7 +212,9 @@ impl<T> Proposer<T> {
         let left = deadline.since(now);
         let deadline = now + left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
 
-        let Proposal { place, write, .. } = proposal;
+        let reads_record = matches!(proposal.step(), Some(TransactionStep::ReadRecord));
+        let Proposal { place, mut write, .. } = proposal;
+        let record = write.take_if(|_| reads_record).map(|read| read.idempotency_key);
         let may_only_remove = may_only_remove && write.is_some();
         let waiter = Waiter {
             from: Some(from),
@@ -215,6 +225,7 @@ impl<T> Proposer<T> {
             may_only_remove,
             was_proposed: false,
             outcome: None,
+ record, blocked_until: None,
         };
         self.push(place, partition, waiter);
     }
@@ -231,6 +242,7 @@ impl<T> Proposer<T> {
                 may_only_remove: false,
                 was_proposed: false,
                 outcome: None,
+ record: None, blocked_until: None,
             };
             self.push(key.place(), key.partition(), waiter);
         }
@@ -263,6 +275,7 @@ impl<T> Proposer<T> {
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
             self.with_queue(at, &place, |this, at, queue| {
+this.end_waits(at, queue);
                 for waiter in queue.take_expired(now) {
                     this.give_up(at, waiter, queue.unavailable());
                 }
@@ -320,12 +333,18 @@ impl<T> Proposer<T> {
 impl<T> Waiter<T> {
     /// Returns why the write is made only if it deletes a value or renews a lease.
     fn lack_of_space(&self, cluster: ClusterView<'_>, place: &Place) -> Option<RequestError> {
+        if self.ends_transaction() { return None; }
         if self.may_only_remove {
             return Some(RequestError::DiskFull);
         }
         let brings_content = self.write.as_ref()?.change.brings_content();
         cluster.quotas.admit_unread(cluster.now.instant, place, self.bytes, brings_content).err()
     }
+}
+
+/// Copies a place. Its names can be parts of a large message, which the cache of epochs must not keep.
+fn detached(place: &Place) -> Place {
+    Place { collection: place.collection.to_vec().into(), key: place.key.to_vec().into(), ..*place }
 }
 
 const fn refused(error: RequestError) -> PeerResponse {

@@ -11,7 +11,7 @@ mod cluster_view;
 mod effect;
 pub(crate) mod flow_control;
 pub(crate) mod op;
-mod proposing;
+pub(crate) mod proposing;
 pub(crate) mod read;
 pub(crate) mod scan;
 mod scope;

@@ -16,6 +16,7 @@ mod numbered_write;
 pub(crate) mod read_after_write;
 mod read_then_write;
 mod restamping;
+pub(crate) mod settling;
 mod shared_poll;
 
 use shoal_protocol::client::{ClientResponse, DataRequest};
@@ -31,6 +32,7 @@ use self::numbered_write::NumberedTask;
 use self::read_after_write::ReadAfterWrite;
 use self::read_then_write::ReadThenWrite;
 use self::restamping::Restamping;
+use self::settling::Settling;
 use crate::quorum::ClusterView;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
@@ -46,6 +48,7 @@ pub(crate) enum Task {
     ReadAfterWrite(Box<ReadAfterWrite>),
     ReadThenWrite(Box<ReadThenWrite>),
     Restamping(Box<Restamping>),
+    Settling(Box<Settling>),
     SharedPoll(SharedPollId),
 }
 
@@ -69,6 +72,7 @@ impl Task {
             Self::ReadAfterWrite(task) => task.read(cx),
             Self::ReadThenWrite(task) => task.read(cx),
             Self::Restamping(task) => task.propose(cx),
+            Self::Settling(task) => task.settle(cx),
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
         }
     }
@@ -85,6 +89,7 @@ impl Task {
             Self::ReadAfterWrite(task) => task.on_result(cx, result),
             Self::ReadThenWrite(task) => task.on_result(cx, result),
             Self::Restamping(task) => task.on_result(cx, result),
+            Self::Settling(task) => task.on_result(cx, index, result),
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
         }
     }
@@ -93,6 +98,8 @@ impl Task {
     pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
         if let Self::Gated(task) = self {
             task.woken(cx);
+        } else if let Self::Settling(task) = self {
+            task.repeat(cx);
         } else if let Self::SharedPoll(id) = self {
             shared_poll::tend(cx, *id);
         }

@@ -15,8 +15,9 @@ use super::register::Entry;
 use super::{ContentType, Object, Value};
 use crate::causality::{Context, Dot};
 use crate::codec;
-use crate::conditional::{Ballot, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Version};
+use crate::conditional::{Ballot, Condition, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Unmet, Version};
 use crate::id::Actor;
+use crate::query::Query;
 use crate::time::{Day, Hlc, WallTime};
 use crate::transaction::{TransactionRecord, WriteIntent};
 
@@ -114,6 +115,36 @@ impl Versioned {
     #[must_use]
     pub fn shown(&self) -> Object {
         self.with_ledger(&Ledger { stored_results: Vec::new(), intent: None, records: Vec::new(), ..self.ledger })
+    }
+
+    /// Returns why the key fails `condition` or `filter`, the `where` of a query as JSON; `None` if it meets both. A filter needs
+    /// a value in JSON, and an invalid filter matches nothing.
+    #[must_use]
+    pub fn unmet_check(&self, condition: Condition, filter: Option<&str>) -> Option<Unmet> {
+        let Some(value) = &self.value else {
+            let needs_value = filter.is_some() || matches!(condition, Condition::Present | Condition::Version(_));
+            return needs_value.then_some(Unmet::Absent);
+        };
+        let version = self.ledger.version;
+        match condition {
+            Condition::Absent => return Some(Unmet::Exists { version }),
+            Condition::Version(wanted) if wanted != version => return Some(Unmet::Changed { version }),
+            Condition::Always | Condition::Present | Condition::Version(_) => {}
+        }
+
+        let filter = filter?;
+        if value.content_type != ContentType::Json {
+            return Some(Unmet::NotJson);
+        }
+        let is_match = Query::parse_where(filter).is_ok_and(|query| query.matches_json(&value.bytes));
+        (!is_match).then_some(Unmet::Unmatched { version })
+    }
+
+    /// Returns the bytes of the value, and of the value in the intent.
+    #[must_use]
+    pub fn values_bytes(&self) -> usize {
+        let pending = self.ledger.intent.as_ref().and_then(|intent| intent.write.as_ref()?.value.as_ref());
+        self.value.iter().chain(pending).map(|value| value.bytes.len()).sum()
     }
 
     fn with_ledger(&self, ledger: &Ledger) -> Object {

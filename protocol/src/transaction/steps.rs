@@ -130,3 +130,10 @@ impl StepResult {
 pub fn intent_patience(farthest: Distance) -> Duration {
     Duration::from_secs(1) + 6 * farthest.round_trip()
 }
+
+/// Returns how long a blocked write waits at its proposer before the intent is settled. Guess: most transactions end by then. It
+/// must stay well below `proposer_patience`.
+#[must_use]
+pub fn intent_wait(farthest: Distance) -> Duration {
+    Duration::from_millis(20) + farthest.round_trip()
+}

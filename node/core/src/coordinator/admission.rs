@@ -166,7 +166,8 @@ impl<T: Copy> Coordinator<T> {
             if !matches!(request, DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_)) {
                 let subject = request.subject();
                 let [collection, key] = [subject.collection, subject.key].map(Option::unwrap_or_default);
-                if validate::names(collection, key).is_ok() {
+                let is_settling = matches!(&request, DataRequest::Step(step) if validate::is_settling_step(step));
+                if !is_settling && validate::names(collection, key).is_ok() {
                     self.hot.note(cluster.now.instant, subject.keyspace, collection, key);
                 }
             }

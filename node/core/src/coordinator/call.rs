@@ -7,10 +7,12 @@ use super::admission::shedding::{Permit, PermitEnd};
 use super::{Call, ClusterView, Coordinator, Effect, OpId, RunningOp, Step};
 use crate::admission::{Account, Reservation};
 use crate::quorum::op::Op;
+use crate::quorum::proposing::BlockedRequest;
 use crate::quorum::watch::shared::READ_WITHIN;
 use crate::quorum::{CONFIRMED_ROWS_MAX, size};
 use crate::task::confirming::Confirming;
 use crate::task::read_after_write::ReadAfterWrite;
+use crate::task::settling::Settling;
 use crate::task::{RequestResult, Task};
 
 /// Where the response to a request goes.
@@ -50,9 +52,11 @@ impl<T: Copy> Coordinator<T> {
     /// Gives the caller the response that a step has found, and drops the operation if it has ended.
     pub(super) fn respond_once(&mut self, cluster: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
         let parent = self.ops.get(&id).and_then(|entry| entry.origin?.task());
+        let parent = parent.and_then(|id| self.origin_of_settling(id).map_or(Some(id), |origin| origin.task()));
         let is_for_page = parent.is_some_and(|scan| self.ops.get(&scan).is_some());
         let (Some(entry), now) = (self.ops.get_mut(&id), cluster.now.instant) else { return };
         let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
+        let blocked = if let Op::Proposing(proposing) = &entry.op { proposing.blocked(cluster, &step) } else { None };
         if matches!(step, Step::Respond(Ok(_))) && !matches!(entry.origin, Some(Origin::Relay(_))) {
             self.metrics.reached(&entry.op, now.since(entry.began));
         }
@@ -84,10 +88,36 @@ impl<T: Copy> Coordinator<T> {
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
                     self.start_task(cluster, reply, node.with(task), out);
                 }
-                (_, _, result) => self.deliver(cluster, reply, result, out),
+                (_, _, result) => match blocked {
+                    Some(blocked) => {
+let node = Call::of_node(reply.reservation.account().clone(), deadline);
+self.settle(cluster, reply, node.with(*blocked), out);
+}
+                    None => self.deliver(cluster, reply, result, out),
+                },
             }
         }
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
+    }
+
+    /// Passes a blocked request to the task that settles its intents. The first intent starts that task.
+    fn settle(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, call: Call<BlockedRequest>, out: &mut Vec<Effect<T>>) {
+        let (node, blocked) = call.split();
+        let Some(id) = reply.origin.task().filter(|id| self.origin_of_settling(*id).is_some()) else {
+            let task = Task::Settling(Box::new(Settling::new(cluster.now.instant, blocked)));
+            return self.start_task(cluster, reply, node.with(task), out);
+        };
+        self.step_task(cluster, id, out, |task, cx| {
+            *cx.reservation = reply.reservation;
+            if let Task::Settling(settling) = task {
+                settling.blocked_again(cx, blocked);
+            }
+        });
+    }
+
+    /// Returns where the response of a task goes, if it is a `Settling`.
+    fn origin_of_settling(&self, id: OpId) -> Option<Origin> {
+        self.tasks.get(&id).filter(|running| matches!(running.task, Task::Settling(_))).map(|running| running.reply.origin)
     }
 
     /// Sends a response to the client, or passes it to the task that waits for it.

@@ -37,6 +37,7 @@ mod pending_handoffs;
 mod queries;
 mod regions;
 mod scanning;
+mod settling;
 mod shared_polls;
 mod shares;
 mod shedding;
@@ -57,6 +58,7 @@ struct Scene {
     in_other_zones: BTreeSet<NodeId>,
     replaced: BTreeMap<NodeId, StoreGeneration>,
     keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
+    dropped: shoal_storage::DroppedKeyspaces,
     indexes: BTreeMap<KeyspaceId, Vec<Index>>,
     quotas: crate::cluster::quotas::Quotas,
     keys: ContextKeys,
@@ -94,6 +96,7 @@ impl Scene {
             in_other_zones: BTreeSet::new(),
             replaced: BTreeMap::new(),
             keyspaces: BTreeMap::from([(info.id, info)]),
+            dropped: Default::default(),
             indexes: BTreeMap::new(),
             quotas: Default::default(),
             keys: ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
@@ -128,6 +131,7 @@ impl Scene {
             replaced: &self.replaced,
             partial: const { &BTreeSet::new() },
             keyspaces: &self.keyspaces,
+            dropped: &self.dropped,
             indexes: &self.indexes,
             quotas: &self.quotas,
             context_keys: &self.keys,

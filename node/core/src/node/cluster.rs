@@ -115,6 +115,7 @@ impl ClusterState {
             replaced: &self.replaced,
             partial: &self.metadata.state().losses().partial,
             keyspaces: self.metadata.keyspaces(),
+            dropped: self.metadata.state().dropped(),
             indexes: self.metadata.all_indexes(),
             quotas: &self.quotas,
             context_keys: &keys.contexts,

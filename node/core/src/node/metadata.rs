@@ -188,7 +188,7 @@ impl Node {
             Arc::new(keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect());
         let lww = keyspaces.filter(|info| info.spec.conflict().is_lww());
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s())).collect());
-        let dropped = Arc::new(self.cluster.metadata.state().dropped());
+        let dropped = Arc::new(self.cluster.metadata.state().dropped().clone());
         let indexes = Arc::new(self.indexes());
         let stages = self.cluster.metadata.index_stages();
         for (cell, replica) in self.cells.iter_mut() {

@@ -6,7 +6,6 @@
 use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX, Version};
 use shoal_protocol::document::apply_merge_patch;
 use shoal_protocol::object::{ContentType, LeaseTerms, Value, Versioned};
-use shoal_protocol::query::Query;
 use shoal_protocol::time::WallTime;
 
 use crate::cluster::groups;
@@ -40,6 +39,8 @@ pub(super) fn apply(
     };
     let own_lease = |fence| lease.filter(|lease| lease.fence == fence).ok_or(Unmet::NotHeld);
     match *change {
+        // `Draft::step` applies steps. Only a faulty peer sends one as the action of another.
+        Change::Step(_) => Err(Unmet::NotHeld),
         Change::Put { ref value, condition } => check(state, condition).map(|()| next(Some(value.clone()), None)),
         Change::Delete { condition } => check(state, condition).map(|()| next(None, None)),
         Change::Add { by, least, most } => {
@@ -71,14 +72,7 @@ pub(super) fn apply(
 }
 
 fn check(state: &Versioned, condition: Condition) -> Result<(), Unmet> {
-    match (condition, state.version()) {
-        (Condition::Absent, Some(version)) => Err(Unmet::Exists { version }),
-        (Condition::Present | Condition::Version(_), None) => Err(Unmet::Absent),
-        (Condition::Version(wanted), Some(version)) if wanted != version => Err(Unmet::Changed { version }),
-        (Condition::Always, _) | (Condition::Absent, None) | (Condition::Present | Condition::Version(_), Some(_)) => {
-            Ok(())
-        }
-    }
+    state.unmet_check(condition, None).map_or(Ok(()), Err)
 }
 
 /// Returns the value after a patch. The coordinator has checked the patch and its filter.
@@ -86,13 +80,9 @@ fn patched(state: &Versioned, patch: &Value, filter: Option<&str>) -> Result<Val
     let target: &[u8] = match &state.value {
         Some(value) if value.content_type == ContentType::Json => &value.bytes,
         Some(_) => return Err(Unmet::NotJson),
-        None if filter.is_some() => return Err(Unmet::Absent),
         None => b"null",
     };
-    let matches = |query: Query| query.matches_json(target);
-    if filter.is_some_and(|filter| !Query::parse_where(filter).is_ok_and(matches)) {
-        return Err(Unmet::Unmatched { version: state.ledger.version });
-    }
+    state.unmet_check(Condition::Always, filter).map_or(Ok(()), Err)?;
 
     apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes)).map(Value::json).map_err(|_| Unmet::NotJson)
 }

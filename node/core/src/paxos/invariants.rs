@@ -68,6 +68,7 @@ pub(super) mod tests {
             replaced: &BTreeMap::new(),
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
+            dropped: &Default::default(),
             indexes: const { &BTreeMap::new() },
             quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),

@@ -6,11 +6,18 @@
 //! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been applied to this
 //! state.
 
+mod intents;
+mod records;
+#[cfg(test)]
+mod step_tests;
+
 use shoal_protocol::conditional::{Ballot, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Version};
 use shoal_protocol::object::{LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
+use shoal_protocol::transaction::IntentName;
 use shoal_storage::rules::Rule;
 
+pub(super) use self::records::{record_in, records_bytes};
 use super::apply::apply;
 
 /// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
@@ -33,12 +40,18 @@ pub(super) struct Draft {
 }
 
 /// Why a write got no outcome. The state has not changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unapplied {
     /// The state does not tell whether the write was applied before, or its stamp is too far ahead.
     IdempotencyKey { fitting: Stamp },
     /// The write would take space and free none, be it only for its stored result.
     TakesSpace,
+    /// The key has this intent of another attempt.
+    Blocked(Box<IntentName>),
+    /// Another transaction has the record with this idempotency key.
+    Reused,
+    /// The open records of the key are at their limit.
+    TooManyRecords,
 }
 
 impl Default for StoredResultLimits {
@@ -102,6 +115,7 @@ impl Draft {
             return Err(Unapplied::IdempotencyKey { fitting: newest.min(self.present()).next(self.wall) });
         }
 
+        self.check_unblocked(write)?;
         let outcome = decide(self)?;
         if outcome.is_ok() || !Rule::RefusalsAreStored.is_broken() {
             let stored_results = &mut self.state.ledger.stored_results;
@@ -114,8 +128,9 @@ impl Draft {
         Ok(outcome)
     }
 
-    /// Drops old stored results, and returns the state with its ballot.
+    /// Drops old stored results and records, and returns the state with its ballot.
     pub(super) fn finish(mut self) -> Versioned {
+        self.drop_old_records();
         let (ledger, limits) = (&mut self.state.ledger, self.limits);
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
         let aged_count = ledger.stored_results.partition_point(|stored| stored.idempotency_key.stamp < oldest);

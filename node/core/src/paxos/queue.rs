@@ -2,7 +2,7 @@
 //!
 //! Shape: a round asks for votes in the name of one tenant, its *sponsor*, whose limits at the replicas can make it fail. So
 //! after a failed round, the tenants that wait get rounds of their own, one after the other, until one succeeds.
-//! Invariants: otherwise the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
+//! Invariants: otherwise the requests for one key are decided in the order of their arrival, but for `BatchRank`. A key has one round at a time. The next free
 //! round goes to the credential that has the fewest, and there to the subject that has.
 //! A key waits in the queues of all tenants that want it, so the
 //! long queue of one delays no other.
@@ -10,10 +10,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
+use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, IdempotencyKey, VERSIONED_BYTES_MAX};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, RequestId, Tenant};
+use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{ActionKind, TransactionStep};
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use smallvec::SmallVec;
 
@@ -28,6 +30,8 @@ pub(super) struct KeyQueue<T> {
     waiting: VecDeque<Waiter<T>>,
     /// The requests of the round.
     pub(super) batch: Vec<Waiter<T>>,
+    /// Writes that wait for the `Resolve` of an intent. They cause no round.
+    pub(super) blocked: Vec<Waiter<T>>,
     /// No request expires before this.
     first_deadline: Option<Instant>,
     pub(super) permit: RoundPermit,
@@ -76,7 +80,11 @@ pub(super) struct Waiter<T> {
     /// Whether a replica may have accepted a state with the outcome of this write.
     pub(super) was_proposed: bool,
     /// The outcome in the state that was proposed last.
-    pub(super) outcome: Option<Outcome>,
+    pub(super) outcome: Option<PeerResponse>,
+    /// The transaction whose record a read asks for, instead of the value.
+    pub(super) record: Option<IdempotencyKey>,
+    /// When a blocked write stops waiting; never after its deadline.
+    pub(super) blocked_until: Option<Instant>,
 }
 
 /// The memory and the rounds of all tenants.
@@ -109,7 +117,9 @@ impl<T> Waiter<T> {
     fn load(&self) -> usize {
         let is_patch =
             self.write.as_ref().is_some_and(|write| matches!(write.change, Change::Patch { .. } | Change::Group(_)));
-        if is_patch { PATCH_LOAD } else { 1 }
+        let action = self.step().and_then(TransactionStep::action);
+        let parses = matches!(action, Some(ActionKind::Write(Change::Patch { .. }) | ActionKind::Check { filter: Some(_), .. }));
+        if is_patch || parses { PATCH_LOAD } else { 1 }
     }
 }
 
@@ -120,6 +130,7 @@ impl<T> KeyQueue<T> {
             partition,
             waiting: VecDeque::new(),
             batch: Vec::new(),
+            blocked: Vec::new(),
             first_deadline: None,
             permit: RoundPermit::None,
             queues: SmallVec::new(),
@@ -174,6 +185,19 @@ impl<T> KeyQueue<T> {
         self.sponsor = self.writer().unwrap_or(self.sponsor);
     }
 
+    /// Moves the blocked writes into the batch, the oldest first. Those that exceed its capacity lead the next one.
+    pub(super) fn unblock(&mut self) {
+        self.blocked.sort_by_key(Waiter::rank);
+        for waiter in self.blocked.drain(..).rev() {
+            self.waiting.push_front(waiter);
+        }
+        self.fill_batch();
+    }
+
+    fn waiters(&self) -> impl Iterator<Item = &Waiter<T>> {
+        self.batch.iter().chain(&self.waiting).chain(&self.blocked)
+    }
+
     /// Returns the tenant of the first write of the round.
     pub(super) fn writer(&self) -> Option<Tenant> {
         self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.tenant)
@@ -206,7 +230,7 @@ impl<T> KeyQueue<T> {
         for waiter in std::mem::take(&mut self.waiting) {
             if waiter.deadline <= now { expired.push(waiter) } else { self.waiting.push_back(waiter) }
         }
-        self.first_deadline = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.deadline).min();
+        self.first_deadline = self.waiters().map(|waiter| waiter.deadline).min();
         expired
     }
 
@@ -253,11 +277,12 @@ impl<T> KeyQueue<T> {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = [self.first_deadline, self.paused_until, self.poll.as_ref().map(Poll::next_deadline)];
-        deadlines.into_iter().flatten().min().filter(|_| !self.is_idle())
+        let waits = self.blocked.iter().map(|waiter| waiter.blocked_until);
+        deadlines.into_iter().chain(waits).flatten().min().filter(|_| !self.is_idle())
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.permit == RoundPermit::None && self.queues.is_empty() && self.batch.is_empty() && self.waiting.is_empty()
+        self.permit == RoundPermit::None && self.queues.is_empty() && self.waiters().next().is_none()
     }
 
     pub(super) const fn unavailable(&self) -> RequestError {
@@ -265,16 +290,17 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        let is_blocked = !self.blocked.is_empty() && self.batch.is_empty() && self.waiting.is_empty();
         let can_advance = match self.permit {
             RoundPermit::Running(_) => self.poll.is_some(),
             RoundPermit::Awaited => self.poll.is_none() && !self.queues.is_empty(),
-            RoundPermit::None => self.poll.is_none() && (self.paused_until.is_some() || !self.queues.is_empty()),
+            RoundPermit::None => self.poll.is_none() && (self.paused_until.is_some() || !self.queues.is_empty() || is_blocked),
         };
         ensure("a key has one round or waits for one", can_advance)?;
 
-        for waiter in self.batch.iter().chain(&self.waiting) {
+        for waiter in self.waiters() {
             ensure("a proposal ends by its deadline", self.timer.is_some_and(|at| at <= waiter.deadline))?;
-            ensure("exactly the proposed writes have outcomes", waiter.was_proposed == waiter.outcome.is_some())?;
+            ensure("exactly the proposed writes have outcomes", waiter.is_blocked() || waiter.was_proposed == waiter.outcome.is_some())?;
         }
         Ok(())
     }
@@ -347,7 +373,7 @@ impl ProposerShares {
     pub(super) fn check_invariants<T>(&self, all: &[&KeyQueue<T>]) -> Result<(), Violation> {
         let mut found = Self::default();
         for queue in all {
-            for waiter in queue.batch.iter().chain(&queue.waiting) {
+            for waiter in queue.waiters() {
                 found.bytes.add(waiter.tenant, waiter.bytes);
                 found.tenants.entry(waiter.tenant).or_default();
             }
@@ -388,7 +414,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::{Condition, IdempotencyKey, Stamp};
+    use shoal_protocol::conditional::{Condition, Stamp};
     use shoal_protocol::id::{KeyspaceId, ReplicationClass};
     use shoal_protocol::object::Value;
 
@@ -411,6 +437,7 @@ mod tests {
                 may_only_remove,
                 was_proposed,
                 outcome,
+record: None, blocked_until: None,
             });
             queue.wait_for_permit(shares);
         }

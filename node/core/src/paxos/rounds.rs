@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Ballot, Epoch, IdempotencyKey, VoteRequest};
+use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Tenant, ViewId};
 use shoal_protocol::object::{StoredResult, Versioned};
@@ -23,10 +23,10 @@ use super::fair_cache::{ENTRY_BYTES, FairCache};
 use super::in_flight::VoterShare;
 use super::lease_ages::LeaseAges;
 use super::lease_timers::LeaseTimers;
-use super::ledger::{Draft, Unapplied};
+use super::ledger::{Draft, records_bytes};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
-use super::{Moment, OutgoingVoteRequest, Proposer, ProposerEffect};
+use super::{Moment, OutgoingVoteRequest, Proposer, ProposerEffect, detached};
 use crate::quorum::{PendingHandoff, VIEW_RETRY};
 
 /// What the proposer keeps of keys between their rounds.
@@ -226,22 +226,7 @@ impl<T> Proposer<T> {
 
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();
-        for mut waiter in std::mem::take(&mut queue.batch) {
-            let lack = waiter.lack_of_space(at.cluster, &queue.place);
-            let apply = if lack.is_some() { Draft::apply_removal } else { Draft::apply };
-            match waiter.write.as_deref().map(|write| apply(&mut draft, write)) {
-                Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, lack.unwrap_or(RequestError::DiskFull)),
-                Some(Err(Unapplied::IdempotencyKey { fitting: stamp })) => {
-                    let idempotency_key = IdempotencyKey { slot: self.rng.next_u64(), stamp };
-                    self.give_up(at, waiter, RequestError::IdempotencyKeyRefused { idempotency_key });
-                }
-                Some(Ok(outcome)) => {
-                    (waiter.outcome, waiter.was_proposed) = (Some(outcome), true);
-                    queue.batch.push(waiter);
-                }
-                None => queue.batch.push(waiter),
-            }
-        }
+        self.apply_batch(at, queue, &mut draft);
 
         let state = draft.finish();
         self.shares.note_value(tenant, value_bytes(&state));
@@ -279,15 +264,9 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Responds to the batch. Its reads see the state after all its writes.
+    /// Ends a round that has decided `state`.
     fn finish(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
-        let mut shown = None;
-        for waiter in std::mem::take(&mut queue.batch) {
-            let current =
-                || PeerResponse::Current { object: shown.get_or_insert_with(|| state.shown().encode()).clone() };
-            let response = waiter.outcome.map_or_else(current, PeerResponse::Decided);
-            self.respond(at, waiter, response);
-        }
+        self.respond_to_batch(at, queue, state);
 
         self.remembered.timers.decided(at.cluster, RowKey::new(queue.partition, &queue.place), LockLease::of(state));
         self.metrics.rounds += 1;
@@ -297,9 +276,9 @@ impl<T> Proposer<T> {
 
     fn keep_epoch(&mut self, owner: Tenant, place: &Place, poll: Poll) {
         let mut state = poll.newest;
-        // Names and values can be parts of a large message, which the cache must not keep.
-        let (collection, key) = (place.collection.to_vec().into(), place.key.to_vec().into());
-        if let Some(value) = &mut state.value {
+        // Values can be parts of a large message, which the cache must not keep.
+        let pending = state.ledger.intent.as_mut().and_then(|intent| intent.write.as_mut()?.value.as_mut());
+        for value in state.value.iter_mut().chain(pending) {
             value.bytes = value.bytes.to_vec().into();
         }
 
@@ -308,8 +287,9 @@ impl<T> Proposer<T> {
             + place.collection.len()
             + place.key.len()
             + value_bytes(&state)
+ + RECORD_OVERHEAD * records_bytes(&state.ledger)
             + state.ledger.stored_results.capacity() * size_of::<StoredResult>();
-        self.remembered.epochs.insert(owner, Place { collection, key, ..*place }, (poll.view, state), bytes);
+        self.remembered.epochs.insert(owner, detached(place), (poll.view, state), bytes);
     }
 
     /// Notes for handoff the replicas that do not accept the state.
@@ -347,7 +327,12 @@ impl<T> Proposer<T> {
     /// Ends the writes of the sponsor, because replicas may have refused only that tenant. Without writes, ends the batch.
     fn fail_for_space(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let writer = queue.writer();
-        let is_refused = |waiter: &mut Waiter<T>| writer.is_none_or(|of| waiter.tenant == of && waiter.write.is_some());
+        // Replicas accept the end of a transaction, unless other writes come with it.
+        let is_other = |waiter: &Waiter<T>| waiter.write.is_some() && !waiter.ends_transaction();
+        let is_mixed = queue.batch.iter().any(Waiter::ends_transaction) && queue.batch.iter().any(is_other);
+        let is_refused = |waiter: &mut Waiter<T>| {
+            if is_mixed { is_other(waiter) } else { writer.is_none_or(|of| waiter.tenant == of && waiter.write.is_some()) }
+        };
         for waiter in queue.batch.extract_if(.., is_refused) {
             self.give_up(at, waiter, RequestError::DiskFull);
         }
@@ -364,13 +349,14 @@ impl<T> Proposer<T> {
     }
 }
 
+/// Returns the bytes of the values and records that each round of a key carries.
 fn value_bytes(state: &Versioned) -> usize {
-    state.value.as_ref().map_or(0, |value| value.bytes.len())
+    state.values_bytes() + records_bytes(&state.ledger)
 }
 
-/// Returns whether the epoch of `ballot` has ballots left for a whole batch and the end of a lease.
+/// Returns whether the epoch of `ballot` has ballots left for a whole batch, the end of a lease and an expiry.
 const fn has_ballots_left(ballot: Ballot) -> bool {
-    ballot.0 % Ballot::PER_EPOCH + BATCH_COUNT_MAX as u64 + 2 < Ballot::PER_EPOCH
+    ballot.0 % Ballot::PER_EPOCH + BATCH_COUNT_MAX as u64 + 3 < Ballot::PER_EPOCH
 }
 
 /// Returns how long a poll waits for its votes. The time grows, so that slow disks and links get through in the end.
@@ -384,5 +370,7 @@ const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Further bytes of memory for each encoded byte of a record.
+const RECORD_OVERHEAD: usize = 4;
 /// Memory for the states of keys whose epoch is kept: 20,000 keys with values of 256 bytes.
 const EPOCHS_BYTES_MAX: usize = 16 << 20;

@@ -13,6 +13,7 @@ use shoal_protocol::index::{Index, IndexStage};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
+use shoal_storage::DroppedKeyspaces;
 use shoal_storage::rules::Rule;
 
 use super::tally::QuorumVerdict;
@@ -57,6 +58,7 @@ pub struct ClusterView<'a> {
     pub partial: &'a BTreeSet<Actor>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
+    pub dropped: &'a DroppedKeyspaces,
     /// The indexes of each keyspace that has any.
     pub indexes: &'a BTreeMap<KeyspaceId, Vec<Index>>,
     pub quotas: &'a Quotas,
@@ -77,6 +79,11 @@ impl ClusterView<'_> {
         self.replaced.get(&node).is_some_and(|store| {
             !self.partial.contains(&store.incarnation) && !self.rings.target().layout().names(node, store.mark())
         })
+    }
+
+    /// Returns whether a keyspace was dropped. One that is only missing from `keyspaces` may be new.
+    pub(crate) fn is_dropped(&self, id: KeyspaceId) -> bool {
+        self.dropped.contains(&id)
     }
 
     pub(crate) fn is_readable(&self, node: NodeId) -> bool {

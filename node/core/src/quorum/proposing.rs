@@ -5,14 +5,17 @@
 //! Source: docs/design/conditional-writes.md#proposers.
 //! Invariant: once a proposer may have applied a write, the response is its outcome or `unknown`.
 
+use bytes::Bytes;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, Get, Got};
 use shoal_protocol::conditional::{Proposal, order_proposers, proposer_patience};
+use shoal_protocol::distance::Distance;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
+use shoal_protocol::transaction::{IntentName, StepResult, TransactionStep};
 use shoal_storage::rules::Rule;
 
 use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
@@ -31,11 +34,32 @@ pub(crate) struct Proposing {
     /// The refusal of a proposer, while the response of another one is awaited.
     refusal: Option<RequestError>,
     responded: bool,
+    /// See `BlockedRequest::waits`.
+    waits: bool,
+}
+
+/// A request that has met an intent.
+#[derive(Debug)]
+pub(crate) struct BlockedRequest {
+    pub(crate) proposal: Proposal,
+    pub(crate) by: IntentName,
+    /// For a read, the value under the intent.
+    pub(crate) got: Option<Got>,
+    /// Whether a read waits for a pending transaction, as a write does.
+    pub(crate) waits: bool,
+    /// The error that replaces all others, if another proposer may apply the write.
+    pub(crate) unknown: Option<RequestError>,
+    /// The distance of the farthest replica.
+    pub(crate) farthest: Distance,
 }
 
 impl Proposing {
     pub(crate) fn new(cluster: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
-        let info = validate::keyspace(cluster, proposal.place.keyspace)?;
+        let id = proposal.place.keyspace;
+        let info = cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })?;
+        if !validate::is_settling_step(&proposal) {
+            validate::residency(info, cluster.region)?;
+        }
         if !info.spec.kind.has_versions() {
             let reason = format!(
                 "keyspace `{}` is not consistent, so it has no versions, conditions or locks; use a \
@@ -74,6 +98,7 @@ impl Proposing {
             may_be_applied: false,
             refusal: None,
             responded: false,
+            waits: false,
         })
     }
 
@@ -81,6 +106,11 @@ impl Proposing {
     pub(crate) fn of_get(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         validate::no_replies(get.r)?;
         Self::new(cluster, Proposal { place: get.place, write: None, is_failover: false })
+    }
+
+    /// Creates the operation for a `DataRequest::Step`.
+    pub(crate) fn of_step(cluster: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
+        Ok(Self { waits: true, ..Self::new(cluster, proposal)? })
     }
 
     /// Asks the next replica to propose.
@@ -104,10 +134,12 @@ impl Proposing {
         if let PeerResponse::Decided(outcome) = response {
             return self.respond(Ok(ClientResponse::Decided(outcome)));
         }
+        if let PeerResponse::Stepped(result) = response {
+            return self.respond(Ok(ClientResponse::Stepped(result)));
+        }
         if let PeerResponse::Current { object } = &response
-            && let Ok(context) = EncodedContext::seal_of(cx.cluster.context_keys, &self.proposal.place, object)
+            && let Some(got) = self.got(cx.cluster, object)
         {
-            let got = Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE };
             return self.respond(Ok(ClientResponse::Got(got)));
         }
 
@@ -142,20 +174,40 @@ impl Proposing {
     /// Ends the request without an outcome.
     pub(crate) fn give_up(&mut self) -> Step {
         let needed = self.needed;
-        let error = if self.is_write() && (self.may_be_applied || !self.waiting.is_empty()) {
-            RequestError::Unknown { acked: 0, needed }
-        } else {
-            self.refusal.take().unwrap_or(RequestError::Unavailable { replied: 0, needed, region: None })
-        };
-        self.respond(Err(error))
+        let error = self.unknown().or_else(|| self.refusal.take());
+        self.respond(Err(error.unwrap_or(RequestError::Unavailable { replied: 0, needed, region: None })))
     }
 
-    pub(crate) const fn is_write(&self) -> bool {
-        self.proposal.write.is_some()
+    /// Returns the request, if its last step says that an intent has blocked it.
+    pub(crate) fn blocked(&self, cluster: ClusterView<'_>, step: &Step) -> Option<Box<BlockedRequest>> {
+        let Step::Respond(Ok(ClientResponse::Stepped(result))) = step else { return None };
+        let StepResult::Blocked { by, object } = &**result else { return None };
+        Some(Box::new(BlockedRequest {
+            proposal: self.proposal.clone(),
+            by: by.clone(),
+            got: object.as_ref().and_then(|object| self.got(cluster, object)),
+            waits: self.waits,
+            unknown: self.unknown(),
+            farthest: cluster.farthest(self.partition),
+        }))
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        self.proposal.write.is_some() && !matches!(self.proposal.step(), Some(TransactionStep::ReadRecord))
     }
 
     pub(crate) const fn is_finished(&self) -> bool {
         self.responded
+    }
+
+    fn unknown(&self) -> Option<RequestError> {
+        let may_be_applied = self.is_write() && (self.may_be_applied || !self.waiting.is_empty());
+        may_be_applied.then_some(RequestError::Unknown { acked: 0, needed: self.needed })
+    }
+
+    fn got(&self, cluster: ClusterView<'_>, object: &Bytes) -> Option<Got> {
+        let context = EncodedContext::seal_of(cluster.context_keys, &self.proposal.place, object).ok()?;
+        Some(Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE })
     }
 
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {

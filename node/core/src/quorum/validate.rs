@@ -38,6 +38,12 @@ pub(crate) fn residency(info: &KeyspaceInfo, region: &str) -> Result<(), Request
     }
 }
 
+/// Returns whether this is a step of a transaction that carries no value. A node in any region may send it, because the
+/// intent in a key that is not confined can have its record in one that is.
+pub(crate) fn is_settling_step(proposal: &Proposal) -> bool {
+    proposal.step().is_some_and(|step| step.action().is_none())
+}
+
 /// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` a right.
 /// If the caller may only delete the key, returns the refusal for a removal of a part of it.
 pub(crate) fn permit(
@@ -50,7 +56,7 @@ pub(crate) fn permit(
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
     // The list of hot keys must not get those of a keyspace that is confined to other regions.
-    if !cluster.region.is_empty() {
+    if !cluster.region.is_empty() && !matches!(request, DataRequest::Step(step) if is_settling_step(step)) {
         keyspace(cluster, subject.keyspace)?;
     }
     // A forged step could decide the transaction of another client.

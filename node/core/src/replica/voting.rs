@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::conditional::{Standing, Vote, VoteRequest};
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::Refusal;
 use shoal_storage::rules::Rule;
 use shoal_storage::{DiskSpace, RowKey};
@@ -67,18 +67,21 @@ impl<T: Clone> Replica<T> {
 
         // A nearly full disk still lets existing keys be read, deleted and renewed.
         let is_new = Object::context_in(&held).is_ok_and(|context| context.is_empty());
-        if free_space >= DiskSpace::Low && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES) {
+        let step = if free_space >= DiskSpace::Scarce && !is_new { BareStep::of(&held, &delta) } else { None };
+        if free_space >= DiskSpace::Low && step.is_none() && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES) {
             return Err(Refusal::Full.into());
         }
         // While space is only scarce, other writes are limited by their senders' shares, but deletes are not.
         let deletes =
             || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
-        if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
+        if step == Some(BareStep::Continues) {
+            // A refusal would keep keys blocked. The proposer limits the size of records.
+        } else if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
             self.last_space.grow(cx.tenant, bytes.len().saturating_sub(held.len()))?;
         } else if free_space == DiskSpace::Scarce {
             let added = self.last_space.add(cx.tenant, key, (!is_new).then_some(held.len()), bytes.len());
             // The proposer lets a stopped tenant renew its locks.
-            if is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES {
+            if step.is_none() && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES) {
                 added?;
             }
         }
@@ -86,6 +89,28 @@ impl<T: Clone> Replica<T> {
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
         self.leave_with_backpressure(cx.now, lsn, voted(lsn), cx.out);
         Ok(())
+    }
+}
+
+/// A vote for a key with a transaction, which adds no bytes of values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BareStep {
+    /// The row gets its first intent or open record.
+    Opens,
+    /// The row already has one.
+    Continues,
+}
+
+impl BareStep {
+    fn of(held: &Bytes, delta: &Object) -> Option<Self> {
+        let (before, after) = (Versioned::of(&Object::decode_shared(held).ok()?)?, Versioned::of(delta)?);
+        if after.values_bytes() > before.values_bytes() {
+            None
+        } else if before.ledger.has_open_transaction() {
+            Some(Self::Continues)
+        } else {
+            after.ledger.has_open_transaction().then_some(Self::Opens)
+        }
     }
 }
 

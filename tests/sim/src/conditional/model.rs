@@ -260,6 +260,7 @@ impl Model {
             replaced: &BTreeMap::new(),
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
+            dropped: &Default::default(),
             indexes: const { &BTreeMap::new() },
             quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),

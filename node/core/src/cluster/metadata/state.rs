@@ -214,8 +214,8 @@ impl MetadataState {
 
     /// Returns all keyspaces for which `is_dropped` holds.
     #[must_use]
-    pub fn dropped(&self) -> DroppedKeyspaces {
-        self.keyspaces.dropped.clone()
+    pub fn dropped(&self) -> &DroppedKeyspaces {
+        &self.keyspaces.dropped
     }
 
     /// Returns the weights and quotas of the valid credentials, by name.

@@ -94,6 +94,7 @@ impl Scene {
             replaced: &BTreeMap::new(),
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
+            dropped: &Default::default(),
             indexes: &BTreeMap::new(),
             quotas: &Default::default(),
             context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),

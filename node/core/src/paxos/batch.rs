@@ -1,0 +1,159 @@
+//! Applies the requests of a round to its draft, and responds to them when the round is won.
+//!
+//! Shape: a write that an intent blocks stays in the queue for `intent_wait`. A `Resolve` brings it back into the batch, so one
+//! round hands a busy key to the next transaction.
+//! Source: docs/design/transactions.md#contention.
+//! Invariant: an outcome leaves only when a majority has the state that it describes.
+
+use rand_core::Rng;
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::{Change, IdempotencyKey, Stamp};
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::object::Versioned;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::transaction::{StepResult, TransactionStep, intent_wait};
+use shoal_storage::rules::Rule;
+
+use super::ledger::{Draft, Unapplied, record_in};
+use super::queue::{KeyQueue, Waiter};
+use super::{Moment, Proposer, ProposerEffect};
+
+/// The position of a request in its batch. Requests of equal rank keep the order of their arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum BatchRank {
+    /// Frees the key.
+    Resolve,
+    /// Leaves the key free.
+    Plain,
+    /// Takes the key. The oldest transaction comes first.
+    Prepare { arrived: Stamp, slot: u64 },
+}
+
+impl<T> Proposer<T> {
+    /// Gives each write of the batch its outcome, or ends it with an error.
+    pub(super) fn apply_batch(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, draft: &mut Draft) {
+        if queue.batch.iter().any(|waiter| waiter.rank() == BatchRank::Resolve) {
+            queue.unblock();
+        }
+        queue.batch.sort_by_key(Waiter::rank);
+
+        for mut waiter in std::mem::take(&mut queue.batch) {
+            let lack = waiter.lack_of_space(at.cluster, &queue.place);
+            match self.apply_request(&mut waiter, draft, lack) {
+                Ok(()) => queue.batch.push(waiter),
+                Err(error) => self.give_up(at, waiter, error),
+            }
+        }
+    }
+
+    fn apply_request(
+        &mut self,
+        waiter: &mut Waiter<T>,
+        draft: &mut Draft,
+        lack: Option<RequestError>,
+    ) -> Result<(), RequestError> {
+        let Some(write) = waiter.write.as_deref() else { return Ok(()) };
+        let applied = if let Change::Step(step) = &write.change {
+            draft.step(write.idempotency_key, step, lack.is_some() && write.change.brings_content()).map(stepped)
+        } else if lack.is_some() {
+            draft.apply_removal(write).map(PeerResponse::Decided)
+        } else {
+            draft.apply(write).map(PeerResponse::Decided)
+        };
+
+        waiter.was_proposed |= applied.is_ok();
+        waiter.outcome = Some(applied.or_else(|why| match why {
+            Unapplied::Blocked(by) => Ok(stepped(StepResult::Blocked { by: *by, object: None })),
+            Unapplied::TakesSpace => Err(lack.unwrap_or(RequestError::DiskFull)),
+            Unapplied::Reused => Err(RequestError::IdempotencyKeyReused),
+            Unapplied::TooManyRecords => Err(RequestError::overloaded(Resource::Requests)),
+            Unapplied::IdempotencyKey { fitting: stamp } => {
+                let idempotency_key = IdempotencyKey { slot: self.rng.next_u64(), stamp };
+                Err(RequestError::IdempotencyKeyRefused { idempotency_key })
+            }
+        })?);
+        Ok(())
+    }
+
+    /// Responds to the batch, except to the blocked writes that still wait. Its reads see the state after all its writes.
+    pub(super) fn respond_to_batch(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
+        if queue.batch.iter().any(|waiter| waiter.from.is_none()) && state.ledger.has_open_transaction() {
+            at.out.push(unsettled(&queue.place, state));
+        }
+
+        let (now, mut shown) = (at.cluster.now.instant, None);
+        for mut waiter in std::mem::take(&mut queue.batch) {
+            if waiter.is_blocked() {
+                let until = waiter.deadline.min(now + intent_wait(at.cluster.farthest(queue.partition)));
+                if now < *waiter.blocked_until.get_or_insert(until) {
+                    queue.blocked.push(waiter);
+                    continue;
+                }
+            }
+            let response = match (waiter.outcome.take(), waiter.record) {
+                (Some(outcome), _) => outcome,
+                (None, Some(key)) => stepped(record_in(&state.ledger, key)),
+                (None, None) => shown.get_or_insert_with(|| current(state)).clone(),
+            };
+            self.respond(at, waiter, response);
+        }
+    }
+
+    /// Responds to the blocked writes that have waited long enough. Their coordinators then settle the intent.
+    pub(super) fn end_waits(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
+        let now = Some(at.cluster.now.instant);
+        for mut waiter in queue.blocked.extract_if(.., |waiter| waiter.blocked_until <= now) {
+            let response = waiter.outcome.take().expect("a blocked write has `Blocked` as its outcome");
+            self.respond(at, waiter, response);
+        }
+    }
+}
+
+impl<T> Waiter<T> {
+    pub(super) fn step(&self) -> Option<&TransactionStep> {
+        if let Change::Step(step) = &self.write.as_ref()?.change { Some(&**step) } else { None }
+    }
+
+    pub(super) fn rank(&self) -> BatchRank {
+        if let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) = (self.step(), &self.write) {
+            BatchRank::Prepare { arrived: *arrived, slot: write.idempotency_key.slot }
+        } else if matches!(self.step(), Some(TransactionStep::Resolve { .. })) {
+            BatchRank::Resolve
+        } else {
+            BatchRank::Plain
+        }
+    }
+
+    /// Returns whether this step only leads an open transaction to its end. A refusal would keep keys blocked.
+    pub(super) fn ends_transaction(&self) -> bool {
+        use TransactionStep::{Abort, Commit, Finish, Resolve};
+        matches!(self.step(), Some(Commit { .. } | Abort(_) | Resolve { .. } | Finish(_)))
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        matches!(&self.outcome, Some(PeerResponse::Stepped(result)) if matches!(**result, StepResult::Blocked { .. }))
+    }
+}
+
+/// Returns the response to a read. Under the intent of a write, only the record tells whether the value is still current.
+fn current(state: &Versioned) -> PeerResponse {
+    let object = state.shown().encode();
+    match &state.ledger.intent {
+        Some(intent) if intent.write.is_some() && !Rule::ReadsAskTheRecord.is_broken() => {
+            stepped(StepResult::Blocked { by: intent.name.clone(), object: Some(object) })
+        }
+        Some(_) | None => PeerResponse::Current { object },
+    }
+}
+
+fn unsettled<T>(place: &Place, state: &Versioned) -> ProposerEffect<T> {
+    ProposerEffect::Unsettled {
+        place: place.clone(),
+        intent: state.ledger.intent.as_ref().map(|intent| intent.name.clone()),
+        records: state.ledger.records.iter().filter(|record| record.state.is_open()).cloned().collect(),
+    }
+}
+
+fn stepped(result: StepResult) -> PeerResponse {
+    PeerResponse::Stepped(Box::new(result))
+}
