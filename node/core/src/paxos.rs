@@ -225,7 +225,8 @@ impl<T> Proposer<T> {
             may_only_remove,
             was_proposed: false,
             outcome: None,
- record, blocked_until: None,
+            record,
+            blocked_until: None,
         };
         self.push(place, partition, waiter);
     }
@@ -242,7 +243,8 @@ impl<T> Proposer<T> {
                 may_only_remove: false,
                 was_proposed: false,
                 outcome: None,
- record: None, blocked_until: None,
+                record: None,
+                blocked_until: None,
             };
             self.push(key.place(), key.partition(), waiter);
         }
@@ -275,7 +277,7 @@ impl<T> Proposer<T> {
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
             self.with_queue(at, &place, |this, at, queue| {
-this.end_waits(at, queue);
+                this.end_waits(at, queue);
                 for waiter in queue.take_expired(now) {
                     this.give_up(at, waiter, queue.unavailable());
                 }
@@ -333,7 +335,9 @@ this.end_waits(at, queue);
 impl<T> Waiter<T> {
     /// Returns why the write is made only if it deletes a value or renews a lease.
     fn lack_of_space(&self, cluster: ClusterView<'_>, place: &Place) -> Option<RequestError> {
-        if self.ends_transaction() { return None; }
+        if self.ends_transaction() {
+            return None;
+        }
         if self.may_only_remove {
             return Some(RequestError::DiskFull);
         }

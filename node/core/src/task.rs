@@ -32,7 +32,7 @@ use self::numbered_write::NumberedTask;
 use self::read_after_write::ReadAfterWrite;
 use self::read_then_write::ReadThenWrite;
 use self::restamping::Restamping;
-use self::settling::Settling;
+use self::settling::IntentSettling;
 use crate::quorum::ClusterView;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
@@ -48,7 +48,7 @@ pub(crate) enum Task {
     ReadAfterWrite(Box<ReadAfterWrite>),
     ReadThenWrite(Box<ReadThenWrite>),
     Restamping(Box<Restamping>),
-    Settling(Box<Settling>),
+    Settling(Box<IntentSettling>),
     SharedPoll(SharedPollId),
 }
 

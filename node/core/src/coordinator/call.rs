@@ -12,7 +12,7 @@ use crate::quorum::watch::shared::READ_WITHIN;
 use crate::quorum::{CONFIRMED_ROWS_MAX, size};
 use crate::task::confirming::Confirming;
 use crate::task::read_after_write::ReadAfterWrite;
-use crate::task::settling::Settling;
+use crate::task::settling::IntentSettling;
 use crate::task::{RequestResult, Task};
 
 /// Where the response to a request goes.
@@ -90,9 +90,9 @@ impl<T: Copy> Coordinator<T> {
                 }
                 (_, _, result) => match blocked {
                     Some(blocked) => {
-let node = Call::of_node(reply.reservation.account().clone(), deadline);
-self.settle(cluster, reply, node.with(*blocked), out);
-}
+                        let node = Call::of_node(reply.reservation.account().clone(), deadline);
+                        self.settle(cluster, reply, node.with(*blocked), out);
+                    }
                     None => self.deliver(cluster, reply, result, out),
                 },
             }
@@ -101,10 +101,16 @@ self.settle(cluster, reply, node.with(*blocked), out);
     }
 
     /// Passes a blocked request to the task that settles its intents. The first intent starts that task.
-    fn settle(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, call: Call<BlockedRequest>, out: &mut Vec<Effect<T>>) {
+    fn settle(
+        &mut self,
+        cluster: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        call: Call<BlockedRequest>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let (node, blocked) = call.split();
         let Some(id) = reply.origin.task().filter(|id| self.origin_of_settling(*id).is_some()) else {
-            let task = Task::Settling(Box::new(Settling::new(cluster.now.instant, blocked)));
+            let task = Task::Settling(Box::new(IntentSettling::new(cluster.now.instant, blocked)));
             return self.start_task(cluster, reply, node.with(task), out);
         };
         self.step_task(cluster, id, out, |task, cx| {
@@ -115,9 +121,12 @@ self.settle(cluster, reply, node.with(*blocked), out);
         });
     }
 
-    /// Returns where the response of a task goes, if it is a `Settling`.
+    /// Returns where the response of a task goes, if it settles intents.
     fn origin_of_settling(&self, id: OpId) -> Option<Origin> {
-        self.tasks.get(&id).filter(|running| matches!(running.task, Task::Settling(_))).map(|running| running.reply.origin)
+        self.tasks
+            .get(&id)
+            .filter(|running| matches!(running.task, Task::Settling(_)))
+            .map(|running| running.reply.origin)
     }
 
     /// Sends a response to the client, or passes it to the task that waits for it.

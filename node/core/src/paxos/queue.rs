@@ -118,7 +118,8 @@ impl<T> Waiter<T> {
         let is_patch =
             self.write.as_ref().is_some_and(|write| matches!(write.change, Change::Patch { .. } | Change::Group(_)));
         let action = self.step().and_then(TransactionStep::action);
-        let parses = matches!(action, Some(ActionKind::Write(Change::Patch { .. }) | ActionKind::Check { filter: Some(_), .. }));
+        let parses =
+            matches!(action, Some(ActionKind::Write(Change::Patch { .. }) | ActionKind::Check { filter: Some(_), .. }));
         if is_patch || parses { PATCH_LOAD } else { 1 }
     }
 }
@@ -294,13 +295,18 @@ impl<T> KeyQueue<T> {
         let can_advance = match self.permit {
             RoundPermit::Running(_) => self.poll.is_some(),
             RoundPermit::Awaited => self.poll.is_none() && !self.queues.is_empty(),
-            RoundPermit::None => self.poll.is_none() && (self.paused_until.is_some() || !self.queues.is_empty() || is_blocked),
+            RoundPermit::None => {
+                self.poll.is_none() && (self.paused_until.is_some() || !self.queues.is_empty() || is_blocked)
+            }
         };
         ensure("a key has one round or waits for one", can_advance)?;
 
         for waiter in self.waiters() {
             ensure("a proposal ends by its deadline", self.timer.is_some_and(|at| at <= waiter.deadline))?;
-            ensure("exactly the proposed writes have outcomes", waiter.is_blocked() || waiter.was_proposed == waiter.outcome.is_some())?;
+            ensure(
+                "exactly the proposed writes have outcomes",
+                waiter.is_blocked() || waiter.was_proposed == waiter.outcome.is_some(),
+            )?;
         }
         Ok(())
     }
@@ -437,7 +443,8 @@ mod tests {
                 may_only_remove,
                 was_proposed,
                 outcome,
-record: None, blocked_until: None,
+                record: None,
+                blocked_until: None,
             });
             queue.wait_for_permit(shares);
         }

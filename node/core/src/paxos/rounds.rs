@@ -287,7 +287,7 @@ impl<T> Proposer<T> {
             + place.collection.len()
             + place.key.len()
             + value_bytes(&state)
- + RECORD_OVERHEAD * records_bytes(&state.ledger)
+            + RECORD_OVERHEAD * records_bytes(&state.ledger)
             + state.ledger.stored_results.capacity() * size_of::<StoredResult>();
         self.remembered.epochs.insert(owner, detached(place), (poll.view, state), bytes);
     }
@@ -331,7 +331,11 @@ impl<T> Proposer<T> {
         let is_other = |waiter: &Waiter<T>| waiter.write.is_some() && !waiter.ends_transaction();
         let is_mixed = queue.batch.iter().any(Waiter::ends_transaction) && queue.batch.iter().any(is_other);
         let is_refused = |waiter: &mut Waiter<T>| {
-            if is_mixed { is_other(waiter) } else { writer.is_none_or(|of| waiter.tenant == of && waiter.write.is_some()) }
+            if is_mixed {
+                is_other(waiter)
+            } else {
+                writer.is_none_or(|of| waiter.tenant == of && waiter.write.is_some())
+            }
         };
         for waiter in queue.batch.extract_if(.., is_refused) {
             self.give_up(at, waiter, RequestError::DiskFull);

@@ -43,10 +43,10 @@ impl Op {
                 }
                 Some(KeyspaceKind::Merging { .. }) | None => Read::new(cluster, get).map(|op| Self::Read(Box::new(op))),
             },
-            DataRequest::Step(proposal) => Proposing::of_step(cluster, proposal).map(|op| Self::Proposing(Box::new(op))),
-            DataRequest::Propose(proposal) => {
-                Proposing::new(cluster, proposal).map(|op| Self::Proposing(Box::new(op)))
+            DataRequest::Step(proposal) => {
+                Proposing::of_step(cluster, proposal).map(|op| Self::Proposing(Box::new(op)))
             }
+            DataRequest::Propose(proposal) => Proposing::new(cluster, proposal).map(|op| Self::Proposing(Box::new(op))),
             DataRequest::GetPart(get, footprint) => {
                 Read::partial(cluster, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
             }

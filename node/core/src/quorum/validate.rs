@@ -38,8 +38,8 @@ pub(crate) fn residency(info: &KeyspaceInfo, region: &str) -> Result<(), Request
     }
 }
 
-/// Returns whether this is a step of a transaction that carries no value. A node in any region may send it, because the
-/// intent in a key that is not confined can have its record in one that is.
+/// Returns whether this is a step of a transaction that carries no value. A node in any region may send it, because an
+/// intent must also be settled after the area of its anchor has changed.
 pub(crate) fn is_settling_step(proposal: &Proposal) -> bool {
     proposal.step().is_some_and(|step| step.action().is_none())
 }

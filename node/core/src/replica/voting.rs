@@ -68,7 +68,8 @@ impl<T: Clone> Replica<T> {
         // A nearly full disk still lets existing keys be read, deleted and renewed.
         let is_new = Object::context_in(&held).is_ok_and(|context| context.is_empty());
         let step = if free_space >= DiskSpace::Scarce && !is_new { BareStep::of(&held, &delta) } else { None };
-        if free_space >= DiskSpace::Low && step.is_none() && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES) {
+        if free_space >= DiskSpace::Low && step.is_none() && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES)
+        {
             return Err(Refusal::Full.into());
         }
         // While space is only scarce, other writes are limited by their senders' shares, but deletes are not.

@@ -3,16 +3,14 @@
 //! Shape: a write is repeated at once, and waits in the key's queue while the record is read. So it is there when the key becomes
 //! free. A read is repeated after the `Resolve`.
 //! Source: docs/design/transactions.md#meeting-an-intent.
-//! Invariant: an intent is dropped only when its record can no longer commit it. Clocks decide only who aborts whom.
+//! Invariant: an intent is dropped only when its record can no longer commit it. Clocks decide only which attempt is aborted.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::{
-    IntentName, RecordState, StepResult, TransactionStep, intent_patience, intent_wait,
-};
+use shoal_protocol::transaction::{IntentName, RecordState, StepResult, TransactionStep, intent_patience, intent_wait};
 use shoal_storage::rules::Rule;
 
 use super::{RequestResult, TaskContext};
@@ -21,7 +19,7 @@ use crate::quorum::op::Op;
 use crate::quorum::proposing::{BlockedRequest, Proposing};
 
 #[derive(Debug)]
-pub(crate) struct Settling {
+pub(crate) struct IntentSettling {
     /// The request, with the intent that it has met last.
     blocked: BlockedRequest,
     /// When it first met that intent.
@@ -48,19 +46,20 @@ pub(crate) fn verdict(intent: &IntentName, place: &Place, record: Option<&Record
     }
 }
 
-impl Settling {
+impl IntentSettling {
     pub(crate) const fn new(now: Instant, blocked: BlockedRequest) -> Self {
         Self { blocked, met_at: now, met_count: 1, asked: None, unavailable: None }
     }
 
     /// Continues after the request was blocked.
     pub(super) fn settle(&mut self, cx: &mut TaskContext<'_>) {
+        let intents_max = if self.blocked.waits { WAITING_READ_INTENTS_MAX } else { READ_INTENTS_MAX };
         if self.is_write() {
             if self.is_out_of_time(cx) {
                 return self.give_up(cx);
             }
             self.repeat(cx);
-        } else if self.met_count >= if self.blocked.waits { WAITING_READ_INTENTS_MAX } else { READ_INTENTS_MAX } {
+        } else if self.met_count >= intents_max {
             return self.respond_with_value(cx);
         }
 

@@ -33,7 +33,7 @@ impl WorkerRun<'_> {
             ProposerEffect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
             ProposerEffect::ExchangeMetadata { with } => cx.pass_now(PassedWork::Differs(with)),
             ProposerEffect::Unsettled { place, intent, records } => {
-                self.run_coordinator(cx, |coordinator, view, out| coordinator.recover(view, place, intent, records, out));
+                self.run_coordinator(cx, |coordinator, view, _| coordinator.recover(view, place, intent, records));
             }
         }
     }

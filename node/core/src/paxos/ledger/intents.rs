@@ -11,7 +11,6 @@ use shoal_protocol::transaction::{
 use shoal_storage::rules::Rule;
 
 use super::{Draft, Unapplied};
-use crate::paxos::apply::apply;
 use crate::paxos::detached;
 
 impl Draft {
@@ -30,6 +29,8 @@ impl Draft {
             }
             TransactionStep::Resolve { intent, commits } => {
                 self.resolve(intent, commits);
+                // The next request of the batch may bring another intent.
+                self.expire();
                 return Ok(StepResult::Resolved);
             }
             TransactionStep::Begin { digest, coordinator, over } => {
@@ -63,7 +64,10 @@ impl Draft {
     ) -> Result<StepResult, Unapplied> {
         if let Some(intent) = &self.state.ledger.intent {
             let held = &intent.name;
-            if held.attempt == name.attempt && held.idempotency_key == name.idempotency_key && held.anchor == name.anchor {
+            if held.attempt == name.attempt
+                && held.idempotency_key == name.idempotency_key
+                && held.anchor == name.anchor
+            {
                 return Ok(self.prepared(intent, kind));
             }
             // The other transaction may have committed, so the stored value cannot justify a refusal.
@@ -95,7 +99,7 @@ impl Draft {
         }
         match kind {
             ActionKind::Write(change) => {
-                let next = apply(&self.state, change, fence, Version(self.last.0 + 1), self.wall)?;
+                let next = self.next_content(change, fence, Version(self.last.0 + 1))?;
                 Ok(Some(PendingWrite { value: next.value, fence: next.fence, number: next.number }))
             }
             ActionKind::Check { condition, filter } => {

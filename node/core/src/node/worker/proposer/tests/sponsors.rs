@@ -15,6 +15,7 @@ use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Value, Versioned};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
+use shoal_protocol::transaction::{ActionKind, AttemptId, StepResult, TransactionStep};
 
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
@@ -55,13 +56,17 @@ impl Scene {
         let idempotency_key = IdempotencyKey { slot: 1, stamp: self.stamp };
         let write = (tenant == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
+        self.propose(tenant, Proposal { place, write, is_failover: false });
+    }
+
+    fn propose(&mut self, tenant: Tenant, proposal: Proposal) {
         self.handle(ProposerInput::Proposed(ProposalRequest {
             from: tenant,
             deadline: self.now + Duration::from_secs(60),
             partition: Partition { class: ReplicationClass::new(3, 2, 2), index: 0 },
             tenant,
             may_only_remove: false,
-            proposal: Proposal { place, write, is_failover: false },
+            proposal,
         }));
     }
 
@@ -190,4 +195,36 @@ fn a_writer_that_is_refused_for_space_does_not_fail_a_reader() {
     scene.pass(Duration::from_secs(1));
     assert!(scene.has_read(), "{:?}", scene.responses);
     assert_eq!(scene.responses[&WRITER], PeerResponse::Refused(Refusal::Request(RequestError::DiskFull)));
+}
+
+#[test]
+fn one_round_hands_a_key_to_the_oldest_transaction_that_waits() {
+    let mut scene = Scene::new(|_| Some(granted(Epoch(1))));
+    let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
+    let send = |scene: &mut Scene, slot, step| {
+        let idempotency_key = IdempotencyKey { slot, stamp: Stamp(1) };
+        scene.propose(Tenant::of(slot), Proposal::of_step(place.clone(), idempotency_key, step));
+        assert_eq!(scene.proposer.check_invariants(), Ok(()));
+    };
+    let result = |scene: &Scene, slot| {
+        let PeerResponse::Stepped(result) = scene.responses.get(&Tenant::of(slot))? else { panic!() };
+        Some((**result).clone())
+    };
+    for slot in [1, 3, 2] {
+        let (anchor, attempt, arrived) = (place.clone(), AttemptId(1), Stamp(slot));
+        send(
+            &mut scene,
+            slot,
+            TransactionStep::Prepare { anchor, attempt, arrived, kind: ActionKind::Get, fence: None },
+        );
+    }
+
+    let Some(StepResult::Prepared { intent, .. }) = result(&scene, 1) else { panic!() };
+    scene.accepts.clear();
+    send(&mut scene, 1, TransactionStep::Resolve { intent, commits: true });
+    assert!(matches!((result(&scene, 2), result(&scene, 3)), (Some(StepResult::Prepared { .. }), None)));
+
+    scene.pass(Duration::from_millis(20));
+    assert!(matches!(result(&scene, 3), Some(StepResult::Blocked { by, .. }) if by.idempotency_key.slot == 2));
+    assert_eq!(scene.accepts.len(), 3);
 }
