@@ -87,14 +87,7 @@ impl Transaction {
     /// `Limit`: there are too many actions or bytes. `BadRequest`: there is no action, two have one key, one is about a lock,
     /// or one has a fence and writes nothing. Otherwise as for `Change::check`.
     pub fn check(&self) -> Result<(), RequestError> {
-        for (limit, actual, max) in [
-            ("transaction_actions", self.actions.len(), ACTIONS_COUNT_MAX),
-            ("transaction_bytes", self.written_bytes(), TRANSACTION_BYTES_MAX),
-        ] {
-            if actual > max {
-                return Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 });
-            }
-        }
+        self.check_size()?;
 
         let bad = |reason: String| Err(RequestError::BadRequest { reason });
         for (index, action) in self.actions.iter().enumerate() {
@@ -116,6 +109,22 @@ impl Transaction {
             }
         }
         if self.actions.is_empty() { bad("a transaction needs at least one action".into()) } else { Ok(()) }
+    }
+
+    /// Checks only the number of actions and their bytes, which takes no parsing.
+    ///
+    /// # Errors
+    /// `Limit`.
+    pub fn check_size(&self) -> Result<(), RequestError> {
+        for (limit, actual, max) in [
+            ("transaction_actions", self.actions.len(), ACTIONS_COUNT_MAX),
+            ("transaction_bytes", self.written_bytes(), TRANSACTION_BYTES_MAX),
+        ] {
+            if actual > max {
+                return Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 });
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether there are only checks and gets. Such a transaction is a *snapshot*, and needs only the right to read.

@@ -24,6 +24,7 @@ mod unconfirmed;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, RequestId, ViewId};
 use shoal_protocol::object::Limits;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
@@ -68,6 +69,10 @@ pub struct Coordinator<T> {
     in_flight: Table<RequestId, InFlightRequest>,
     /// When to call each operation again: at its deadline, and before that if it has asked for it.
     timers: BTreeSet<(Instant, OpId)>,
+    /// When to wake each task that sleeps.
+    task_timers: BTreeSet<(Instant, OpId)>,
+    /// The keys that have a `TransactionRecovery`.
+    recovering: BTreeSet<Place>,
     next_id: u64,
     hedge: Hedge,
     metrics: CoordinatorMetrics,
@@ -145,6 +150,8 @@ impl<T: Copy> Coordinator<T> {
             tasks: Table::default(),
             in_flight: Table::default(),
             timers: BTreeSet::new(),
+            task_timers: BTreeSet::new(),
+            recovering: BTreeSet::new(),
             next_id: first_id,
             hedge: Hedge::default(),
             metrics: CoordinatorMetrics::default(),

@@ -17,6 +17,7 @@ pub(crate) mod read_after_write;
 mod read_then_write;
 mod restamping;
 mod shared_poll;
+pub(crate) mod transaction;
 
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::error::RequestError;
@@ -31,6 +32,8 @@ use self::numbered_write::NumberedTask;
 use self::read_after_write::ReadAfterWrite;
 use self::read_then_write::ReadThenWrite;
 use self::restamping::Restamping;
+use self::transaction::TransactionTask;
+use self::transaction::recovery::TransactionRecovery;
 use crate::quorum::ClusterView;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
@@ -47,6 +50,8 @@ pub(crate) enum Task {
     ReadThenWrite(Box<ReadThenWrite>),
     Restamping(Box<Restamping>),
     SharedPoll(SharedPollId),
+    Transaction(TransactionTask),
+    TransactionRecovery(Box<TransactionRecovery>),
 }
 
 /// What carries out a request for data. Plain gets and puts need no task.
@@ -70,6 +75,8 @@ impl Task {
             Self::ReadThenWrite(task) => task.read(cx),
             Self::Restamping(task) => task.propose(cx),
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
+Self::Transaction(task) => task.start(cx),
+Self::TransactionRecovery(task) => task.start(cx),
         }
     }
 
@@ -86,15 +93,18 @@ impl Task {
             Self::ReadThenWrite(task) => task.on_result(cx, result),
             Self::Restamping(task) => task.on_result(cx, result),
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
+Self::Transaction(task) => task.on_result(cx, index, result),
+Self::TransactionRecovery(task) => task.on_result(cx, index, result),
         }
     }
 
-    /// Continues after a timer of the gate or of a shared poll.
+    /// Continues after its own timer, or one of the gate or of a shared poll.
     pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
         if let Self::Gated(task) = self {
             task.woken(cx);
         } else if let Self::SharedPoll(id) = self {
             shared_poll::tend(cx, *id);
+} else if let Self::Transaction(task) = self { task.advance(cx); } else if let Self::TransactionRecovery(task) = self { task.advance(cx);
         }
     }
 }

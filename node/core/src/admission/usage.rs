@@ -165,6 +165,8 @@ impl Account {
     pub(crate) fn admit_request(&self, now: Instant, request: &ClientRequest) -> Result<(), RequestError> {
         if let ClientRequest::Batch(items) = request {
             self.admit_operations(now, u32::try_from(items.len().max(1)).unwrap_or(u32::MAX))
+        } else if let ClientRequest::Transaction(transaction) = request {
+            self.admit_operations(now, u32::try_from(transaction.actions.len().max(1)).unwrap_or(u32::MAX))
         } else if matches!(request, ClientRequest::Keyspace(KeyspaceRequest::Show { .. })) {
             // An operation over HTTP can begin with this request, which is served from memory.
             Ok(())

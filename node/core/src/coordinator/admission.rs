@@ -13,6 +13,7 @@ use shoal_protocol::access::Right;
 use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::Transaction;
 
 use self::queued::PendingCall;
 use self::shedding::{Permit, RequestClass};
@@ -23,6 +24,7 @@ use crate::quorum::validate;
 use crate::task::batch::Batch;
 use crate::task::groups::gating::{Gated, need_of};
 use crate::task::groups::task::GroupTask;
+use crate::task::transaction::TransactionTask;
 use crate::task::{Execution, Task};
 
 impl<T: Copy> Coordinator<T> {
@@ -51,6 +53,19 @@ impl<T: Copy> Coordinator<T> {
         };
         match check_batch(&items) {
             Ok(()) => self.start_task(cluster, reply, client.with(Task::Batch(Box::new(Batch::new(items)))), out),
+            Err(error) => self.deliver(cluster, reply, Err(error), out),
+        }
+    }
+
+    /// Starts a transaction or a snapshot.
+    pub fn start_transaction(&mut self, cluster: ClusterView<'_>, from: T, call: Call<Transaction>, out: &mut Vec<Effect<T>>) {
+        let (client, transaction) = call.split();
+        let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Transaction, from, &client) else {
+            return out.push(shed(from, &client.account));
+        };
+        self.quantum.spend(client.account.tenant(), transaction.written_bytes());
+        match TransactionTask::new(cluster, &client, transaction) {
+            Ok(task) => self.start_task(cluster, reply, client.with(Task::Transaction(task)), out),
             Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
     }

@@ -6,6 +6,7 @@ use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use super::{Coordinator, RunningOp};
 use crate::admission::Audit;
 use crate::quorum::op::Op;
+use crate::task::Task;
 
 impl<T: Copy> Coordinator<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
@@ -14,6 +15,11 @@ impl<T: Copy> Coordinator<T> {
 
         let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
         ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
+
+        let sleeping_count = self.tasks.sum(|_, running| usize::from(running.wake.is_some()));
+        ensure_count("timers of tasks", self.task_timers.len(), sleeping_count)?;
+        let recoveries_count = self.tasks.sum(|_, running| usize::from(matches!(running.task, Task::TransactionRecovery(_))));
+        ensure_count("keys under recovery", self.recovering.len(), recoveries_count)?;
 
         let permits_count = self.permits_of(|_| true).iter().filter(|permit| permit.is_counted).count();
         ensure_count("requests under a concurrency limit", self.shedding.open_count(), permits_count)?;

@@ -4,13 +4,17 @@
 
 use std::collections::VecDeque;
 
+use shoal_protocol::address::Place;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{IntentName, TransactionRecord};
 
 use super::{Call, ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, RunningOp};
 use crate::admission::Account;
 use crate::quorum::op::Op;
 use crate::task::groups::gate::{GateTimer, ReadPayer};
 use crate::task::groups::gating::GroupFetch;
+use crate::task::transaction::recovery::TransactionRecovery;
 use crate::task::{Task, TaskContext, TaskStep};
 
 #[derive(Debug)]
@@ -19,6 +23,8 @@ pub(super) struct RunningTask<T> {
     pub(super) task: Task,
     /// The last watch that it has started.
     pub(super) watch: Option<OpId>,
+    /// Its entry in `task_timers`.
+    pub(super) wake: Option<Instant>,
     client: Call<()>,
     steps: VecDeque<TaskStep>,
     /// Whether `run_task` is on the stack. A request can fail while it is started, and must not deepen the stack.
@@ -36,7 +42,7 @@ impl<T: Copy> Coordinator<T> {
         self.next_id += 1;
         let (id, (client, task)) = (OpId(self.next_id), call.split());
         let steps = VecDeque::new();
-        self.tasks.insert(id, RunningTask { reply, task, watch: None, client, steps, is_running: false });
+        self.tasks.insert(id, RunningTask { reply, task, watch: None, wake: None, client, steps, is_running: false });
         self.step_task(cluster, id, out, Task::start);
     }
 
@@ -98,6 +104,12 @@ impl<T: Copy> Coordinator<T> {
                     }
                     self.wake_fairly(cluster, watch, bytes, out);
                 }
+                TaskStep::Sleep(at) => {
+                    if let Some(earlier) = running.wake.replace(at) {
+                        self.task_timers.remove(&(earlier, id));
+                    }
+                    self.task_timers.insert((at, id));
+                }
                 TaskStep::Respond(result, validity) => {
                     let Some(reply) = self.remove_task(cluster.now.instant, id) else { return };
                     if let (Some(validity), Origin::Task { id, index }) = (validity, reply.origin)
@@ -113,16 +125,31 @@ impl<T: Copy> Coordinator<T> {
     }
 
     pub(super) fn remove_task(&mut self, now: Instant, id: OpId) -> Option<ReplySlot<T>> {
-        let RunningTask { reply, watch, .. } = self.tasks.remove(&id)?;
+        let RunningTask { reply, task, watch, wake, .. } = self.tasks.remove(&id)?;
         self.gate.remove(id.0);
+        if let Some(at) = wake {
+            self.task_timers.remove(&(at, id));
+        }
+        if let Task::TransactionRecovery(recovery) = task {
+            self.recovering.remove(&recovery.place);
+        }
         if let Some(watch) = watch {
             self.remove(now, watch);
         }
         Some(reply)
     }
 
-    /// Handles some of the timers of the gate and of shared polls that are due.
+    /// Handles some of the timers of tasks, of the gate and of shared polls that are due.
     pub(super) fn wake_tasks(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        for _ in 0..TASKS_PER_TICK {
+            let Some(&(at, id)) = self.task_timers.first().filter(|(at, _)| *at <= cluster.now.instant) else { break };
+            self.task_timers.remove(&(at, id));
+            if let Some(running) = self.tasks.get_mut(&id) {
+                running.wake = None;
+            }
+            self.step_task(cluster, id, out, Task::woken);
+        }
+
         for _ in 0..GATE_TIMERS_PER_TICK {
             match self.gate.pop_timer(cluster.now.instant) {
                 None => break,
@@ -146,6 +173,15 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Ends the open transactions of a key after a while. If too many keys wait, the next sweep reports this one again.
+    pub(crate) fn recover(&mut self, cluster: ClusterView<'_>, place: Place, intent: Option<IntentName>, records: Vec<TransactionRecord>) {
+        if self.recovering.len() < RECOVERIES_COUNT_MAX && self.recovering.insert(place.clone()) {
+            let task = Task::TransactionRecovery(Box::new(TransactionRecovery::new(place, intent, records)));
+            // The task begins by sleeping, so it has no effects yet.
+            self.start_own_task(cluster, self.budget.account(Tenant::BACKGROUND), task, &mut Vec::new());
+        }
+    }
+
     /// Starts a task that serves many clients. It chooses the deadlines of its requests, and has no response.
     fn start_own_task(&mut self, cluster: ClusterView<'_>, payer: Account, task: Task, out: &mut Vec<Effect<T>>) {
         let reply = ReplySlot::outside(self.no_caller, &payer);
@@ -157,3 +193,7 @@ impl<T: Copy> Coordinator<T> {
 const GATE_TIMERS_PER_TICK: usize = 256;
 /// The same for shared polls.
 const POLLS_PER_TICK: usize = 64;
+/// The same for tasks that sleep.
+const TASKS_PER_TICK: usize = 256;
+/// Most keys whose transactions are recovered at a time. Guess: those that a busy coordinator leaves when it dies.
+const RECOVERIES_COUNT_MAX: usize = 1_024;

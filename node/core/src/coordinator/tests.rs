@@ -43,6 +43,7 @@ mod shedding;
 mod slow_validators;
 mod sums;
 mod tasks;
+mod transactions;
 mod validation;
 mod watching;
 mod words;

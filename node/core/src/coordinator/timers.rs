@@ -18,6 +18,7 @@ impl<T: Copy> Coordinator<T> {
             .into_iter()
             .chain([
                 timer,
+                self.task_timers.first().map(|(at, _)| *at),
                 self.shared_polls.next_deadline(),
                 self.abandoned.next_deadline(),
                 self.gate.next_deadline(),

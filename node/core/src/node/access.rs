@@ -115,7 +115,7 @@ impl Principal {
             ClientRequest::Access(AccessRequest::Group(_)) if rights.user().is_some() => Ok(()),
             ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
             // The coordinator checks requests for data.
-            ClientRequest::Data(_) | ClientRequest::Batch(_) => Ok(()),
+            ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) => Ok(()),
         }
     }
 }

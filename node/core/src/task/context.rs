@@ -45,6 +45,8 @@ pub(crate) enum TaskStep {
     Decide(OpId, GateVerdict),
     /// Wake a watch that will work on `bytes`, or end it with an error.
     Wake { watch: OpId, bytes: usize, failure: Option<RequestError> },
+    /// Set the task's timer.
+    Sleep(Instant),
     /// End the task. A response that a group has allowed may leave the node only within its `Validity`.
     Respond(RequestResult, Option<Validity>),
     /// End a task that no client waits for.
@@ -67,6 +69,11 @@ impl TaskContext<'_> {
             Ok(op) => TaskStep::Run { op, view: self.cluster.view, deadline },
             Err(error) => TaskStep::Fail(0, error),
         });
+    }
+
+    /// Asks for a call of `Task::woken`. A task has one timer, so this replaces an earlier time.
+    pub(super) fn sleep_until(&mut self, at: Instant) {
+        self.steps.push_back(TaskStep::Sleep(at));
     }
 
     /// Ends the task. Requests that have not started are dropped.

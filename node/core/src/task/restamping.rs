@@ -38,4 +38,4 @@ impl Restamping {
 }
 
 /// New stamps that the node tries. One is enough unless the key is very busy.
-const STAMPS_MAX: u32 = 8;
+pub(super) const STAMPS_MAX: u32 = 8;

@@ -115,17 +115,19 @@ impl Meter {
 }
 
 /// Returns the name of a request's operation in metrics, logs and traces.
-pub(crate) const fn operation(request: &ClientRequest) -> &'static str {
+pub(crate) fn operation(request: &ClientRequest) -> &'static str {
     match request {
         ClientRequest::Data(DataRequest::Get(_) | DataRequest::GetPart(..)) => "get",
         ClientRequest::Data(DataRequest::Write(_) | DataRequest::Numbered { .. }) => "write",
-        ClientRequest::Data(DataRequest::ProposeOnce(_)) => "conditional_write",
+        ClientRequest::Data(DataRequest::ProposeOnce(_) | DataRequest::Step(_)) => "conditional_write",
         ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_)) => "operate",
         ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => "conditional_write",
         ClientRequest::Data(DataRequest::Propose(_)) => "get",
         ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_)) => "scan",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
         ClientRequest::Batch(_) => "batch",
+ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
+ClientRequest::Transaction(_) => "transaction",
         ClientRequest::Keyspace(_) => "keyspaces",
         ClientRequest::Cluster(
             ClusterRequest::ChangeLayout(_) | ClusterRequest::Layouts | ClusterRequest::WeighLayouts,

@@ -26,6 +26,7 @@ pub(crate) enum RequestClass {
     Read(ConsistencyLevel),
     Write(ConsistencyLevel),
     Proposal,
+    Transaction,
     Batch(ConsistencyLevel),
     Page(ConsistencyLevel),
     NewWatch,
@@ -278,6 +279,7 @@ impl RequestClass {
     const fn count_min(self) -> usize {
         match self {
             Self::Read(_) | Self::Write(_) | Self::Proposal => 16,
+            Self::Transaction => 4,
             Self::Batch(_) | Self::Page(_) => 2,
             // One watch of a keyspace.
             Self::NewWatch => PARTITIONS_COUNT as usize,

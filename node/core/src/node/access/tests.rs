@@ -11,6 +11,7 @@ use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
 use shoal_protocol::id::{KeyspaceId, NodeId};
 use shoal_protocol::object::Operation;
+use shoal_protocol::transaction::{ActionKind, KeyAction, Transaction};
 use shoal_protocol::watch::Watch;
 use shoal_storage::{RowStats, SizedCollection, StoreDone, Swept};
 
@@ -27,7 +28,12 @@ pub(in crate::node) fn after(last: Option<&ClientRequest>, place: &Place) -> Opt
         Some(ClientRequest::Data(last)) => {
             after_data(last, place.clone()).map_or(ClientRequest::Batch(vec![BatchItem::Get(get)]), ClientRequest::Data)
         }
-        Some(ClientRequest::Batch(_)) => {
+        Some(ClientRequest::Batch(_)) => ClientRequest::Transaction(Box::new(Transaction {
+            actions: vec![KeyAction { place: place.clone(), kind: ActionKind::Get, fence: None }],
+            idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) },
+            is_sent_once: true,
+        })),
+        Some(ClientRequest::Transaction(_)) => {
             ClientRequest::Keyspace(KeyspaceRequest::Show { name: KeyspaceName::new("app").unwrap() })
         }
         Some(ClientRequest::Keyspace(last)) => {
@@ -107,7 +113,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
             DataRequest::Numbered { operate: Box::new(operate), number: 1 }
         }
         DataRequest::Numbered { .. } => DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false }),
-        DataRequest::ProposeOnce(_) => return None,
+        DataRequest::ProposeOnce(_) | DataRequest::Step(_) => return None,
     })
 }
 

@@ -45,6 +45,9 @@ impl WorkerRun<'_> {
             ClientRequest::Batch(items) => self.run_coordinator(cx, |coordinator, view, effects| {
                 coordinator.start_batch(view, tag, client.with(items), effects);
             }),
+            ClientRequest::Transaction(transaction) => self.run_coordinator(cx, |coordinator, view, effects| {
+                coordinator.start_transaction(view, tag, client.with(*transaction), effects);
+            }),
             ClientRequest::Access(AccessRequest::Group(request)) => {
                 let call = client.with(GroupCall { request: *request, policy: self.node.policy().clone() });
                 self.run_coordinator(cx, |coordinator, view, effects| {
@@ -102,7 +105,7 @@ impl WorkerRun<'_> {
         if self.node.decommission.is_draining()
             && matches!(
                 request,
-                ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Access(AccessRequest::Group(_))
+                ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) | ClientRequest::Access(AccessRequest::Group(_))
             )
             && !is_watch
         {
@@ -153,6 +156,8 @@ const ACCOUNTS_COUNT_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
+    mod transactions;
+
     use std::sync::Arc;
 
     use shoal_protocol::client::{BatchItem, Get};

@@ -1,0 +1,161 @@
+//! Transactions: actions on several consistent keys, of which all happen or none.
+//!
+//! Shape: this file checks the request. `commit` carries out a transaction that writes, and `snapshot` one that only reads.
+//! `recovery` ends those whose coordinator has gone. All three send their requests in rounds (`round`).
+//! Source: docs/design/transactions.md#the-coordinator, docs/decisions/0128.
+//! Invariant: the coordinator stores nothing, so its task may end between any two steps.
+
+mod commit;
+pub(crate) mod recovery;
+mod round;
+mod snapshot;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_protocol::access::{Action, Right, Rights, Verdict};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{
+    ActionResult, KeyAction, TRANSACTION_BYTES_MAX, Transaction, TransactionOutcome, intent_patience,
+};
+
+use self::commit::TwoPhaseCommit;
+use self::snapshot::SnapshotRead;
+use super::{Call, RequestResult, TaskContext, TaskStep};
+use crate::quorum::size::result_bytes;
+use crate::quorum::{ClusterView, OP_BYTES, OVERLOADED, validate};
+
+#[derive(Debug)]
+pub(crate) enum TransactionTask {
+    Commit(Box<TwoPhaseCommit>),
+    Snapshot(Box<SnapshotRead>),
+}
+
+/// The end of a transaction; `None` while it goes on.
+type TransactionEnd = Option<Result<TransactionOutcome, RequestError>>;
+
+impl TransactionTask {
+    /// Checks all that needs neither a stored row nor a group.
+    pub(crate) fn new(cluster: ClusterView<'_>, client: &Call<()>, transaction: Transaction) -> Result<Self, RequestError> {
+        transaction.check()?;
+        Ok(if transaction.is_read_only() {
+            Self::Snapshot(Box::new(SnapshotRead::new(cluster, client, transaction)?))
+        } else {
+            Self::Commit(Box::new(TwoPhaseCommit::new(cluster, client, transaction)?))
+        })
+    }
+
+    pub(super) fn start(&mut self, cx: &mut TaskContext<'_>) {
+        if cx.reservation.grow_to(OP_BYTES) { self.advance(cx) } else { cx.respond(Err(OVERLOADED)) }
+    }
+
+    /// Sends the first requests, or those that have waited for the timer.
+    pub(super) fn advance(&mut self, cx: &mut TaskContext<'_>) {
+        let end = match self {
+            Self::Commit(commit) => commit.advance(cx),
+            Self::Snapshot(snapshot) => snapshot.advance(cx),
+        };
+        respond(cx, end);
+    }
+
+    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+        if index == round::UNAWAITED {
+            return;
+        }
+        cx.spend(result_bytes(&result) / 16);
+        let (end, bytes) = match self {
+            Self::Commit(commit) => (commit.on_result(cx, index, result), commit.held_bytes()),
+            Self::Snapshot(snapshot) => (snapshot.on_result(cx, index, result), snapshot.held_bytes()),
+        };
+        cx.reservation.set(OP_BYTES + bytes);
+        respond(cx, end);
+    }
+}
+
+/// Responds if the transaction has ended. Unlike `TaskContext::respond`, it lets the last steps start.
+fn respond(cx: &mut TaskContext<'_>, end: TransactionEnd) {
+    if let Some(result) = end {
+        let result = result.map(ClientResponse::Transacted);
+        cx.reservation.set(OP_BYTES + result_bytes(&result));
+        cx.steps.push_back(TaskStep::Respond(result, None));
+    }
+}
+
+/// Checks that each key is in a consistent keyspace, and that the caller can have `right` on it. Returns the keyspaces.
+fn check_keys<'a>(
+    cluster: ClusterView<'a>,
+    rights: &Rights,
+    right: Right,
+    actions: &[KeyAction],
+) -> Result<Vec<&'a KeyspaceInfo>, RequestError> {
+    let mut keyspaces = Vec::new();
+    for KeyAction { place, .. } in actions {
+        validate::names(&place.collection, &place.key)?;
+        let info = validate::keyspace(cluster, place.keyspace)?;
+        let action = Action { right, keyspace: &info.name, collection: Some(&place.collection), key: Some(&place.key) };
+        if rights.decide(action) == Verdict::Forbidden {
+            return Err(rights.refusal(action));
+        }
+        if !info.spec.kind.has_versions() {
+            let reason = format!(
+                "keyspace `{}` is not consistent, so its keys cannot be part of a transaction or snapshot; use a keyspace \
+                 created with `--consistent`",
+                info.name
+            );
+            return Err(RequestError::BadRequest { reason });
+        }
+        validate::place(info, place)?;
+        keyspaces.push(info);
+    }
+    Ok(keyspaces)
+}
+
+/// Checks that a record in either keyspace survives what the other survives, and is as confined.
+fn check_regions(one: &KeyspaceInfo, other: &KeyspaceInfo) -> Result<(), RequestError> {
+    if one.area == other.area {
+        return Ok(());
+    }
+    let areas = [one, other].map(|info| info.area.as_ref());
+    let regions = areas.map(|area| area.map(|area| area.regions.iter().collect::<BTreeSet<_>>()));
+    let is_confined = areas.map(|area| area.is_some_and(|area| area.is_confined));
+    let difference = if regions[0] != regions[1] {
+        "they are stored in different regions"
+    } else if is_confined[0] != is_confined[1] {
+        "only one of them is confined to its regions"
+    } else {
+        return Ok(());
+    };
+    let reason = format!("a transaction that writes cannot use both keyspace `{}` and `{}`: {difference}", one.name, other.name);
+    Err(RequestError::BadRequest { reason })
+}
+
+/// Checks the bytes that the gets of a transaction have found.
+fn check_read_bytes(bytes: usize) -> Result<(), RequestError> {
+    if bytes <= TRANSACTION_BYTES_MAX {
+        return Ok(());
+    }
+    Err(RequestError::Limit { limit: "transaction_bytes".into(), actual: bytes as u64, max: TRANSACTION_BYTES_MAX as u64 })
+}
+
+fn value_bytes(result: &ActionResult) -> usize {
+    result.value.as_ref().map_or(0, |value| value.bytes.len())
+}
+
+/// Returns when a transaction stops to compete for its keys. The last tenth of its time is for recording the outcome.
+fn give_up_at(cluster: ClusterView<'_>, client: &Call<()>) -> Instant {
+    cluster.now.instant + client.deadline.since(cluster.now.instant) / 10 * 9
+}
+
+/// Returns how long a pending attempt on this key is left alone.
+fn patience(cluster: ClusterView<'_>, place: &Place) -> Duration {
+    let info = cluster.keyspaces.get(&place.keyspace);
+    intent_patience(info.map(|info| cluster.farthest(place.partition(info.spec.class))).unwrap_or_default())
+}
+
+/// Returns a number that tells this task from those of all nodes and processes. The factor scatters the ids of nodes.
+const fn coordinator_number(cx: &TaskContext<'_>) -> u64 {
+    cx.cluster.me.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ cx.id.0
+}

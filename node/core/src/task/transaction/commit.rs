@@ -1,0 +1,330 @@
+//! Two-phase commit, as its coordinator sees it: begin, prepare, commit, resolve, respond, finish.
+//!
+//! Source: docs/design/transactions.md#the-coordinator.
+//! Invariants: each outcome comes from the record, because another node may work on a repetition. Only the task that has begun
+//! an attempt commits it. While the transaction may have taken effect, each error is `unknown`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::access::Right;
+use shoal_protocol::address::Place;
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::conditional::{Stamp, Version};
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{
+    ActionKind, ActionResult, AttemptId, KeyAction, PreparedKey, RecordState, StepResult, Transaction, TransactionStep,
+    UnmetAction,
+};
+use shoal_storage::rules::Rule;
+
+use super::round::{StepRound, is_lasting, record_in, send_unawaited, state_in, step_call};
+use super::{TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at, patience, value_bytes};
+use crate::quorum::ClusterView;
+use crate::task::restamping::STAMPS_MAX;
+use crate::task::{Call, RequestResult, TaskContext};
+
+#[derive(Debug)]
+pub(crate) struct TwoPhaseCommit {
+    transaction: Transaction,
+    anchor: Place,
+    digest: u32,
+    /// The same in all attempts, so that the transaction becomes the oldest in the end.
+    arrived: Stamp,
+    give_up_at: Instant,
+    stamps_left: u32,
+    stage: CommitStage,
+    round: StepRound,
+    /// The intent and the result of each action that this task's last attempt has prepared.
+    prepared: BTreeMap<usize, (Version, ActionResult)>,
+    may_have_committed: bool,
+}
+
+#[derive(Debug)]
+enum CommitStage {
+    New,
+    /// With the pending attempt of another coordinator, and the time at which it is overdue.
+    Beginning(Option<(AttemptId, Instant)>),
+    Preparing(AttemptId, Vec<UnmetAction>),
+    Committing(AttemptId),
+    /// Refusing or aborting. The client gets this error unless the record has an outcome.
+    Closing(RequestError),
+    Resolving(AttemptId, Vec<ActionResult>),
+    /// Reading the values of gets that another coordinator has prepared.
+    Reading(Vec<ActionResult>),
+}
+
+impl TwoPhaseCommit {
+    pub(super) fn new(cluster: ClusterView<'_>, client: &Call<()>, transaction: Transaction) -> Result<Self, RequestError> {
+        // Checks and gets hold other writers off, too.
+        for pair in check_keys(cluster, &client.rights, Right::Write, &transaction.actions)?.windows(2) {
+            check_regions(pair[0], pair[1])?;
+        }
+        let anchor = transaction.anchor(|id| cluster.keyspaces[&id].spec.class.n).cloned();
+        Ok(Self {
+            anchor: anchor.ok_or(RequestError::Unsupported)?,
+            digest: transaction.digest(),
+            arrived: Stamp::of(cluster.now.wall),
+            give_up_at: give_up_at(cluster, client),
+            stamps_left: if transaction.is_sent_once { STAMPS_MAX } else { 0 },
+            transaction,
+            stage: CommitStage::New,
+            round: StepRound::default(),
+            prepared: BTreeMap::new(),
+            may_have_committed: false,
+        })
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
+        let now = cx.cluster.now.instant;
+        if self.round.is_running() {
+            self.round.repeat(cx);
+            return None;
+        }
+        if let CommitStage::Beginning(rival) = self.stage {
+            return self.begin(cx, rival);
+        }
+
+        // A backup can end its pause early.
+        match self.transaction.actions.iter().filter_map(|action| cx.pauses.end(now, action.place.keyspace)).max() {
+            None => self.begin(cx, None),
+            Some(_) if self.give_up_at <= now + LOOK_EVERY => Some(Err(RequestError::overloaded(Resource::Requests))),
+            Some(end) => {
+                cx.sleep_until(end.min(now + LOOK_EVERY));
+                None
+            }
+        }
+    }
+
+    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) -> TransactionEnd {
+        let response = self.round.on_result(cx, index, result);
+        if let Some(response) = &response
+            && let Err(error) = self.note(index, response)
+        {
+            self.round.fail(error);
+        }
+
+        let ended = self.round.end()?;
+        match (std::mem::replace(&mut self.stage, CommitStage::New), ended) {
+            (CommitStage::Preparing(attempt, unmet), ended) => self.decide(cx, attempt, unmet, ended),
+            (CommitStage::Resolving(attempt, results), Ok(())) => {
+                send_unawaited(cx, &self.anchor, self.transaction.idempotency_key, TransactionStep::Finish(attempt));
+                self.succeed(cx, results)
+            }
+            (CommitStage::Reading(results), Ok(())) => Some(Ok(Ok(results))),
+            (CommitStage::Closing(error), Err(_)) if is_lasting(&error) => self.fail(cx, error),
+            (stage, ended) => match ended.and_then(|()| record_in(response)) {
+                Ok(record) => self.follow(cx, stage, record),
+                Err(error) => self.fail(cx, error),
+            },
+        }
+    }
+
+    /// Returns the bytes of the values of gets.
+    pub(super) fn held_bytes(&self) -> usize {
+        if let CommitStage::Reading(results) = &self.stage {
+            results.iter().map(value_bytes).sum()
+        } else {
+            self.prepared.values().map(|(_, result)| value_bytes(result)).sum()
+        }
+    }
+
+    fn begin(&mut self, cx: &mut TaskContext<'_>, rival: Option<(AttemptId, Instant)>) -> TransactionEnd {
+        let over = rival.filter(|(_, overdue)| *overdue <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
+        let step = TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), over };
+        self.send_to_anchor(cx, step, CommitStage::Beginning(rival))
+    }
+
+    fn prepare(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId) -> TransactionEnd {
+        // `Begin` would have shown an earlier commit, or have refused the idempotency key.
+        self.may_have_committed = false;
+        self.prepared.clear();
+        for (index, KeyAction { place, kind, fence }) in self.transaction.actions.iter().cloned().enumerate() {
+            let (anchor, arrived) = (self.anchor.clone(), self.arrived);
+            let step = TransactionStep::Prepare { anchor, attempt, arrived, kind, fence };
+            let call = step_call(cx, &place, self.transaction.idempotency_key, step);
+            self.round.send(cx, index, Call { deadline: self.give_up_at, ..call });
+        }
+        self.stage = CommitStage::Preparing(attempt, Vec::new());
+        None
+    }
+
+    /// Keeps what a `Prepare` or a read has found for the action at `index`.
+    fn note(&mut self, index: usize, response: &ClientResponse) -> Result<(), RequestError> {
+        if let CommitStage::Reading(results) = &mut self.stage {
+            let (state, result) = (state_in(response)?, &mut results[index]);
+            result.value = state.expiring_value().filter(|_| state.version() == result.version);
+        } else if let CommitStage::Preparing(_, refused) = &mut self.stage {
+            let ClientResponse::Stepped(stepped) = response else { return Err(RequestError::Unsupported) };
+            match &**stepped {
+                StepResult::Prepared { intent, result } => {
+                    let fits = check_read_bytes(self.held_bytes() + value_bytes(result));
+                    let result = if fits.is_ok() { result.clone() } else { ActionResult::default() };
+                    self.prepared.insert(index, (*intent, result));
+                    return fits;
+                }
+                StepResult::Unmet(unmet) => refused.push(UnmetAction { index: index as u16, unmet: *unmet }),
+                StepResult::Record(_) | StepResult::Resolved | StepResult::Blocked { .. } => {
+                    return Err(RequestError::Unsupported);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits, refuses or aborts, after the last `Prepare`.
+    fn decide(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        attempt: AttemptId,
+        mut unmet: Vec<UnmetAction>,
+        ended: Result<(), RequestError>,
+    ) -> TransactionEnd {
+        if ended.is_ok() && unmet.is_empty() {
+            let keys = self.prepared.iter().map(|(index, (intent, result))| PreparedKey {
+                place: self.transaction.actions[*index].place.clone(),
+                intent: *intent,
+                result: ActionResult { value: None, ..*result },
+            });
+            let step = TransactionStep::Commit { attempt, keys: keys.collect() };
+            self.may_have_committed = true;
+            return self.send_to_anchor(cx, step, CommitStage::Committing(attempt));
+        }
+
+        // No other task can commit this attempt, so its keys need not wait for the record.
+        self.drop_intents(cx);
+        unmet.sort_by_key(|action| action.index);
+        match ended {
+            Err(error) if is_lasting(&error) || (error.is_retryable() && unmet.is_empty()) => {
+                self.send_to_anchor(cx, TransactionStep::Abort(attempt), CommitStage::Closing(error))
+            }
+            Ok(()) | Err(_) => self.refuse(cx, unmet),
+        }
+    }
+
+    /// Records a refusal; without unmet actions, a conflict.
+    fn refuse(&mut self, cx: &mut TaskContext<'_>, unmet: Vec<UnmetAction>) -> TransactionEnd {
+        if Rule::RefusalsAreRecorded.is_broken() {
+            return Some(if unmet.is_empty() { Err(RequestError::Conflict) } else { Ok(Err(unmet)) });
+        }
+        self.send_to_anchor(cx, TransactionStep::Refuse { digest: self.digest, unmet }, CommitStage::Closing(UNKNOWN))
+    }
+
+    /// Goes on as the record says, after the step of `stage`.
+    fn follow(&mut self, cx: &mut TaskContext<'_>, stage: CommitStage, record: Option<RecordState>) -> TransactionEnd {
+        let now = cx.cluster.now.instant;
+        if let CommitStage::Committing(own) = stage
+            && !matches!(record, Some(RecordState::Committed { attempt, .. }) if attempt == own)
+        {
+            self.drop_intents(cx);
+        }
+
+        match (record, stage) {
+            (Some(record), _) if !self.fits(&record) => Some(Err(RequestError::IdempotencyKeyReused)),
+            (Some(RecordState::Committed { attempt, keys }), _) => self.resolve(cx, attempt, keys),
+            (Some(RecordState::Finished(results)), _) => self.succeed(cx, results),
+            (Some(RecordState::Refused(unmet)), _) if unmet.is_empty() => Some(Err(RequestError::Conflict)),
+            (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
+            (_, CommitStage::Closing(error)) => self.fail(cx, error),
+            (Some(RecordState::Pending { attempt, coordinator }), CommitStage::Beginning(rival)) => {
+                if coordinator == coordinator_number(cx) { self.prepare(cx, attempt) } else { self.wait_for(cx, attempt, rival) }
+            }
+            // Another request has aborted the attempt.
+            (None | Some(RecordState::Pending { .. }), _) => {
+                if now < self.give_up_at { self.begin(cx, None) } else { self.refuse(cx, Vec::new()) }
+            }
+        }
+    }
+
+    /// Returns whether a record can be about these actions. A client can make two digests collide.
+    fn fits(&self, record: &RecordState) -> bool {
+        let count = self.transaction.actions.len();
+        match record {
+            RecordState::Pending { .. } => true,
+            RecordState::Committed { keys, .. } => keys.len() == count,
+            RecordState::Finished(results) => results.len() == count,
+            RecordState::Refused(unmet) => unmet.iter().all(|action| usize::from(action.index) < count),
+        }
+    }
+
+    /// Gives another coordinator time for its attempt. `known` is the one that the last `Begin` has found.
+    fn wait_for(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId, known: Option<(AttemptId, Instant)>) -> TransactionEnd {
+        let now = cx.cluster.now.instant;
+        self.may_have_committed = true;
+        if self.give_up_at <= now + LOOK_EVERY {
+            return Some(Err(UNKNOWN));
+        }
+        let known = known.filter(|(earlier, _)| *earlier == attempt);
+        self.stage = CommitStage::Beginning(known.or(Some((attempt, now + patience(cx.cluster, &self.anchor)))));
+        cx.sleep_until(now + LOOK_EVERY);
+        None
+    }
+
+    fn resolve(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId, keys: Vec<PreparedKey>) -> TransactionEnd {
+        self.may_have_committed = true;
+        let results = keys.iter().map(|key| key.result.clone()).collect();
+        if Rule::RecordsOutliveIntents.is_broken() {
+            send_unawaited(cx, &self.anchor, self.transaction.idempotency_key, TransactionStep::Finish(attempt));
+        } else if Rule::SuccessWaitsForResolves.is_broken() {
+            return self.succeed(cx, results);
+        }
+        self.round.resolve(cx, self.transaction.idempotency_key, &keys);
+        self.stage = CommitStage::Resolving(attempt, results);
+        None
+    }
+
+    /// Ends with the results of the record, once the gets have their values.
+    fn succeed(&mut self, cx: &mut TaskContext<'_>, mut results: Vec<ActionResult>) -> TransactionEnd {
+        self.may_have_committed = true;
+        for (index, (action, result)) in self.transaction.actions.iter().zip(&mut results).enumerate() {
+            if let Some((_, own)) = self.prepared.remove(&index) && own.version == result.version {
+                result.value = own.value;
+            } else if action.kind == ActionKind::Get && result.version.is_some() {
+                self.round.read(cx, index, &action.place);
+            }
+        }
+        if !self.round.is_running() {
+            return Some(Ok(Ok(results)));
+        }
+        self.stage = CommitStage::Reading(results);
+        None
+    }
+
+    /// Ends without an outcome, unless another idempotency key helps.
+    fn fail(&mut self, cx: &mut TaskContext<'_>, error: RequestError) -> TransactionEnd {
+        if self.may_have_committed {
+            Some(Err(if error.may_have_happened() { error } else { UNKNOWN }))
+        } else if let RequestError::Unknown { acked, needed } = error {
+            // No step before the commit changes a value.
+            Some(Err(RequestError::Unavailable { replied: acked, needed, region: None }))
+        } else if let RequestError::IdempotencyKeyRefused { idempotency_key } = error
+            && self.stamps_left > 0
+        {
+            // The anchor stays: it has offered this stamp, and no repetition will look for the record.
+            self.transaction.idempotency_key = idempotency_key;
+            self.stamps_left -= 1;
+            self.begin(cx, None)
+        } else {
+            Some(Err(error))
+        }
+    }
+
+    fn drop_intents(&self, cx: &mut TaskContext<'_>) {
+        for (index, (intent, _)) in &self.prepared {
+            let step = TransactionStep::Resolve { intent: *intent, commits: false };
+            send_unawaited(cx, &self.transaction.actions[*index].place, self.transaction.idempotency_key, step);
+        }
+    }
+
+    fn send_to_anchor(&mut self, cx: &mut TaskContext<'_>, step: TransactionStep, stage: CommitStage) -> TransactionEnd {
+        let call = step_call(cx, &self.anchor, self.transaction.idempotency_key, step);
+        self.round.send(cx, 0, call);
+        self.stage = stage;
+        None
+    }
+}
+
+const UNKNOWN: RequestError = RequestError::Unknown { acked: 0, needed: 1 };
+/// Time between two looks at a backup's pause, or at the attempt of another coordinator. Guess: a few transactions.
+const LOOK_EVERY: Duration = Duration::from_millis(50);

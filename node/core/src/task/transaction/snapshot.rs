@@ -1,0 +1,163 @@
+//! A snapshot: reads all keys until two passes in a row find the same versions. Their values existed together between the passes.
+//!
+//! Shape: if the keys keep changing, the snapshot tries once to hold their writers off, by a two-phase commit of its own.
+//! Source: docs/design/transactions.md#snapshots; the double collect of Afek et al. (1993), "Atomic snapshots of shared memory".
+//! Invariant: a pass begins after all reads of the one before it have ended.
+
+use std::time::Duration;
+
+use shoal_protocol::access::Right;
+use shoal_protocol::conditional::{IdempotencyKey, Stamp, Unmet, Version};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Versioned;
+use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction};
+use shoal_storage::rules::Rule;
+
+use super::commit::TwoPhaseCommit;
+use super::round::{StepRound, state_in};
+use super::{TransactionEnd, check_keys, check_read_bytes, coordinator_number, give_up_at, value_bytes};
+use crate::quorum::ClusterView;
+use crate::task::{Call, RequestResult, TaskContext};
+
+#[derive(Debug)]
+pub(crate) struct SnapshotRead {
+    actions: Vec<KeyAction>,
+    give_up_at: Instant,
+    round: StepRound,
+    passes_count: u32,
+    /// One for each action, from the current pass.
+    reads: Vec<SnapshotKey>,
+    /// The versions of the pass before it.
+    versions: Vec<Version>,
+    locking: Option<TwoPhaseCommit>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct SnapshotKey {
+    /// The version of the last write, also of a delete.
+    version: Version,
+    has_lease: bool,
+    unmet: Option<Unmet>,
+    result: ActionResult,
+}
+
+impl SnapshotRead {
+    pub(super) fn new(cluster: ClusterView<'_>, client: &Call<()>, transaction: Transaction) -> Result<Self, RequestError> {
+        check_keys(cluster, &client.rights, Right::Read, &transaction.actions)?;
+        Ok(Self {
+            actions: transaction.actions,
+            give_up_at: give_up_at(cluster, client),
+            round: StepRound::default(),
+            passes_count: 0,
+            reads: Vec::new(),
+            versions: Vec::new(),
+            locking: None,
+        })
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
+        if let Some(locking) = &mut self.locking {
+            let result = locking.advance(cx)?;
+            return self.end_locking(cx, result);
+        }
+        if self.round.is_running() {
+            self.round.repeat(cx);
+        } else {
+            self.passes_count += 1;
+            self.reads = vec![SnapshotKey::default(); self.actions.len()];
+            for (index, action) in self.actions.iter().enumerate() {
+                self.round.read(cx, index, &action.place);
+            }
+        }
+        None
+    }
+
+    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) -> TransactionEnd {
+        if let Some(locking) = &mut self.locking {
+            let result = locking.on_result(cx, index, result)?;
+            return self.end_locking(cx, result);
+        }
+        if let Some(response) = self.round.on_result(cx, index, result)
+            && let Err(error) = state_in(&response).and_then(|state| self.note(cx, index, &state))
+        {
+            self.round.fail(error);
+        }
+        match self.round.end()? {
+            Ok(()) => self.end_pass(cx),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// Returns the bytes of the values of gets.
+    pub(super) fn held_bytes(&self) -> usize {
+        let read_bytes: usize = self.reads.iter().map(|read| value_bytes(&read.result)).sum();
+        read_bytes + self.locking.as_ref().map_or(0, TwoPhaseCommit::held_bytes)
+    }
+
+    fn note(&mut self, cx: &mut TaskContext<'_>, index: usize, state: &Versioned) -> Result<(), RequestError> {
+        let mut result = ActionResult { version: state.version(), number: None, value: state.expiring_value() };
+        let mut unmet = None;
+        if let ActionKind::Check { condition, filter } = &self.actions[index].kind {
+            cx.spend(filter.as_ref().map_or(0, |filter| filter.len() + value_bytes(&result)));
+            unmet = state.unmet_check(*condition, filter.as_deref());
+            result.value = None;
+        }
+        check_read_bytes(self.held_bytes() + value_bytes(&result))?;
+        self.reads[index] = SnapshotKey { version: state.ledger.version, has_lease: state.ledger.lease.is_some(), unmet, result };
+        Ok(())
+    }
+
+    fn end_pass(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
+        let reads = std::mem::take(&mut self.reads);
+        let unmet: Vec<_> =
+            reads.iter().zip(0..).filter_map(|(read, index)| Some(UnmetAction { index, unmet: read.unmet? })).collect();
+        if !unmet.is_empty() {
+            return Some(Ok(Err(unmet)));
+        }
+        let earlier = std::mem::replace(&mut self.versions, reads.iter().map(|read| read.version).collect());
+        if earlier == self.versions || reads.len() == 1 || Rule::SnapshotsReadTwice.is_broken() {
+            return Some(Ok(Ok(reads.into_iter().map(|read| read.result).collect())));
+        }
+
+        if self.passes_count == PASSES_BEFORE_LOCKING && !reads.iter().any(|read| read.has_lease) {
+            // The client's idempotency key could find the record of an earlier snapshot.
+            let idempotency_key = IdempotencyKey { slot: coordinator_number(cx), stamp: Stamp::of(cx.cluster.now.wall) };
+            let transaction = Transaction { actions: self.actions.clone(), idempotency_key, is_sent_once: true };
+            self.locking = TwoPhaseCommit::new(cx.cluster, cx.client, transaction).ok();
+        }
+        self.try_again(cx)
+    }
+
+    /// Ends with the results of the two-phase commit if it has all values. Reads find any other outcome themselves, and are
+    /// refused neither for a lease nor for a quota.
+    fn end_locking(&mut self, cx: &mut TaskContext<'_>, result: Result<TransactionOutcome, RequestError>) -> TransactionEnd {
+        self.locking = None;
+        if let Ok(Ok(results)) = result
+            && self.actions.iter().zip(&results).all(|(action, result)| {
+                action.kind != ActionKind::Get || result.version.is_none() || result.value.is_some()
+            })
+        {
+            return Some(Ok(Ok(results)));
+        }
+        self.try_again(cx)
+    }
+
+    /// Goes on while there is time. Late passes come in pairs, with a growing delay between the pairs.
+    fn try_again(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
+        let now = cx.cluster.now.instant;
+        if self.passes_count > 1 && self.give_up_at <= now {
+            Some(Err(RequestError::Conflict))
+        } else if self.passes_count > PASSES_BEFORE_LOCKING && self.passes_count.is_multiple_of(2) {
+            cx.sleep_until(self.give_up_at.min(now + DELAY_PER_PASS * self.passes_count));
+            None
+        } else {
+            self.advance(cx)
+        }
+    }
+}
+
+/// Guess: so many passes cost less than a two-phase commit.
+const PASSES_BEFORE_LOCKING: u32 = 3;
+/// This allows about a hundred passes in five seconds.
+const DELAY_PER_PASS: Duration = Duration::from_millis(2);
