@@ -75,8 +75,8 @@ impl Task {
             Self::ReadThenWrite(task) => task.read(cx),
             Self::Restamping(task) => task.propose(cx),
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
-Self::Transaction(task) => task.start(cx),
-Self::TransactionRecovery(task) => task.start(cx),
+            Self::Transaction(task) => task.start(cx),
+            Self::TransactionRecovery(task) => task.start(cx),
         }
     }
 
@@ -93,8 +93,8 @@ Self::TransactionRecovery(task) => task.start(cx),
             Self::ReadThenWrite(task) => task.on_result(cx, result),
             Self::Restamping(task) => task.on_result(cx, result),
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
-Self::Transaction(task) => task.on_result(cx, index, result),
-Self::TransactionRecovery(task) => task.on_result(cx, index, result),
+            Self::Transaction(task) => task.on_result(cx, index, result),
+            Self::TransactionRecovery(task) => task.on_result(cx, index, result),
         }
     }
 
@@ -104,7 +104,10 @@ Self::TransactionRecovery(task) => task.on_result(cx, index, result),
             task.woken(cx);
         } else if let Self::SharedPoll(id) = self {
             shared_poll::tend(cx, *id);
-} else if let Self::Transaction(task) = self { task.advance(cx); } else if let Self::TransactionRecovery(task) = self { task.advance(cx);
+        } else if let Self::Transaction(task) = self {
+            task.advance(cx);
+        } else if let Self::TransactionRecovery(task) = self {
+            task.advance(cx);
         }
     }
 }

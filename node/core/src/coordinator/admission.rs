@@ -58,7 +58,13 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Starts a transaction or a snapshot.
-    pub fn start_transaction(&mut self, cluster: ClusterView<'_>, from: T, call: Call<Transaction>, out: &mut Vec<Effect<T>>) {
+    pub fn start_transaction(
+        &mut self,
+        cluster: ClusterView<'_>,
+        from: T,
+        call: Call<Transaction>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let (client, transaction) = call.split();
         let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Transaction, from, &client) else {
             return out.push(shed(from, &client.account));

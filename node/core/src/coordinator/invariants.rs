@@ -18,7 +18,8 @@ impl<T: Copy> Coordinator<T> {
 
         let sleeping_count = self.tasks.sum(|_, running| usize::from(running.wake.is_some()));
         ensure_count("timers of tasks", self.task_timers.len(), sleeping_count)?;
-        let recoveries_count = self.tasks.sum(|_, running| usize::from(matches!(running.task, Task::TransactionRecovery(_))));
+        let recoveries_count =
+            self.tasks.sum(|_, running| usize::from(matches!(running.task, Task::TransactionRecovery(_))));
         ensure_count("keys under recovery", self.recovering.len(), recoveries_count)?;
 
         let permits_count = self.permits_of(|_| true).iter().filter(|permit| permit.is_counted).count();

@@ -174,7 +174,13 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Ends the open transactions of a key after a while. If too many keys wait, the next sweep reports this one again.
-    pub(crate) fn recover(&mut self, cluster: ClusterView<'_>, place: Place, intent: Option<IntentName>, records: Vec<TransactionRecord>) {
+    pub(crate) fn recover(
+        &mut self,
+        cluster: ClusterView<'_>,
+        place: Place,
+        intent: Option<IntentName>,
+        records: Vec<TransactionRecord>,
+    ) {
         if self.recovering.len() < RECOVERIES_COUNT_MAX && self.recovering.insert(place.clone()) {
             let task = Task::TransactionRecovery(Box::new(TransactionRecovery::new(place, intent, records)));
             // The task begins by sleeping, so it has no effects yet.

@@ -112,7 +112,10 @@ impl Node {
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
-            ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) | ClientRequest::Access(AccessRequest::Group(_)) => {
+            ClientRequest::Data(_)
+            | ClientRequest::Batch(_)
+            | ClientRequest::Transaction(_)
+            | ClientRequest::Access(AccessRequest::Group(_)) => {
                 let mut cx = self.begin_step(now, out);
                 let id = self.worker_of_client(tag.connection);
                 self.in_worker(id, |worker| worker.begin(&mut cx, tag, client.with(request)));

@@ -125,7 +125,9 @@ impl Node {
         match request {
             ClientRequest::Data(request) => !self.knows(request.subject().keyspace),
             ClientRequest::Batch(items) => items.iter().any(|item| !self.knows(item.place().keyspace)),
-ClientRequest::Transaction(transaction) => transaction.actions.iter().any(|action| !self.knows(action.place.keyspace)),
+            ClientRequest::Transaction(transaction) => {
+                transaction.actions.iter().any(|action| !self.knows(action.place.keyspace))
+            }
             ClientRequest::Cluster(ClusterRequest::Explain { place }) => !self.knows(place.keyspace),
             ClientRequest::Keyspace(
                 KeyspaceRequest::Show { name }

@@ -249,7 +249,9 @@ impl Node {
             DataRequest::Operate(operate) => of(&operate.place),
             DataRequest::OperateOnCopy(operate) => of(&operate.place),
             DataRequest::Numbered { operate, .. } => of(&operate.place),
-            DataRequest::Propose(proposal) | DataRequest::ProposeOnce(proposal) | DataRequest::Step(proposal) => of(&proposal.place),
+            DataRequest::Propose(proposal) | DataRequest::ProposeOnce(proposal) | DataRequest::Step(proposal) => {
+                of(&proposal.place)
+            }
             DataRequest::Watch(watch) => {
                 watch.partition.map(|index| Partition { class, index }).or_else(|| of(&watch.place))
             }

@@ -39,7 +39,11 @@ type TransactionEnd = Option<Result<TransactionOutcome, RequestError>>;
 
 impl TransactionTask {
     /// Checks all that needs neither a stored row nor a group.
-    pub(crate) fn new(cluster: ClusterView<'_>, client: &Call<()>, transaction: Transaction) -> Result<Self, RequestError> {
+    pub(crate) fn new(
+        cluster: ClusterView<'_>,
+        client: &Call<()>,
+        transaction: Transaction,
+    ) -> Result<Self, RequestError> {
         transaction.check()?;
         Ok(if transaction.is_read_only() {
             Self::Snapshot(Box::new(SnapshotRead::new(cluster, client, transaction)?))
@@ -128,7 +132,8 @@ fn check_regions(one: &KeyspaceInfo, other: &KeyspaceInfo) -> Result<(), Request
     } else {
         return Ok(());
     };
-    let reason = format!("a transaction that writes cannot use both keyspace `{}` and `{}`: {difference}", one.name, other.name);
+    let reason =
+        format!("a transaction that writes cannot use both keyspace `{}` and `{}`: {difference}", one.name, other.name);
     Err(RequestError::BadRequest { reason })
 }
 
@@ -137,7 +142,11 @@ fn check_read_bytes(bytes: usize) -> Result<(), RequestError> {
     if bytes <= TRANSACTION_BYTES_MAX {
         return Ok(());
     }
-    Err(RequestError::Limit { limit: "transaction_bytes".into(), actual: bytes as u64, max: TRANSACTION_BYTES_MAX as u64 })
+    Err(RequestError::Limit {
+        limit: "transaction_bytes".into(),
+        actual: bytes as u64,
+        max: TRANSACTION_BYTES_MAX as u64,
+    })
 }
 
 fn value_bytes(result: &ActionResult) -> usize {

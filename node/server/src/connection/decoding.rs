@@ -39,7 +39,7 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
     match request {
         // Decoded items take far more memory than their bytes.
         ClientRequest::Batch(items) => check_batch(items),
-ClientRequest::Transaction(transaction) => transaction.check_size(),
+        ClientRequest::Transaction(transaction) => transaction.check_size(),
         ClientRequest::Data(DataRequest::Backup(request)) => request.check_replicas_count(),
         ClientRequest::Data(DataRequest::Find(find)) => Ok(find.query.check()?),
         ClientRequest::Data(_) => Ok(()),
@@ -58,7 +58,7 @@ pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
     };
     match request {
         ClientRequest::Batch(items) => items.iter().map(of_item).sum(),
-ClientRequest::Transaction(transaction) => size_of_val(transaction.actions.as_slice()),
+        ClientRequest::Transaction(transaction) => size_of_val(transaction.actions.as_slice()),
         ClientRequest::Data(DataRequest::Write(write)) => of_contexts(&write.contexts),
         ClientRequest::Data(DataRequest::OperateOnCopy(operate)) => of_contexts(&operate.contexts),
         ClientRequest::Data(_) | ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => 0,

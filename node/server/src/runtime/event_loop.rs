@@ -252,7 +252,8 @@ impl EventLoop<'_> {
             }
             // The client has given up while its request waited for this loop.
             Event::Request { call, reply_to, .. }
-                if reply_to.is_closed() && matches!(call.request, ClientRequest::Data(_) | ClientRequest::Transaction(_)) => {}
+                if reply_to.is_closed()
+                    && matches!(call.request, ClientRequest::Data(_) | ClientRequest::Transaction(_)) => {}
             Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
                 Ok(caller) => {
                     let (connection, request) = self.connections.expect(reply_to);

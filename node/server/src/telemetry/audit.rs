@@ -252,7 +252,10 @@ fn change(request: &ClientRequest) -> Option<String> {
             Some(bytes) => format!("set quota of {scope} to {bytes} bytes"),
             None => format!("remove quota of {scope}"),
         }),
-        ClientRequest::Cluster(_) | ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) => None,
+        ClientRequest::Cluster(_)
+        | ClientRequest::Data(_)
+        | ClientRequest::Batch(_)
+        | ClientRequest::Transaction(_) => None,
     }
 }
 

@@ -126,8 +126,8 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
         ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_)) => "scan",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
         ClientRequest::Batch(_) => "batch",
-ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
-ClientRequest::Transaction(_) => "transaction",
+        ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
+        ClientRequest::Transaction(_) => "transaction",
         ClientRequest::Keyspace(_) => "keyspaces",
         ClientRequest::Cluster(
             ClusterRequest::ChangeLayout(_) | ClusterRequest::Layouts | ClusterRequest::WeighLayouts,

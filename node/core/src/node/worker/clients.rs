@@ -105,7 +105,10 @@ impl WorkerRun<'_> {
         if self.node.decommission.is_draining()
             && matches!(
                 request,
-                ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) | ClientRequest::Access(AccessRequest::Group(_))
+                ClientRequest::Data(_)
+                    | ClientRequest::Batch(_)
+                    | ClientRequest::Transaction(_)
+                    | ClientRequest::Access(AccessRequest::Group(_))
             )
             && !is_watch
         {

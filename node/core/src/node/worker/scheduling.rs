@@ -129,7 +129,8 @@ impl WorkerRun<'_> {
             let is_for_data = matches!(
                 call.request,
                 ClientRequest::Data(_)
-                    | ClientRequest::Batch(_) | ClientRequest::Transaction(_)
+                    | ClientRequest::Batch(_)
+                    | ClientRequest::Transaction(_)
                     | ClientRequest::Keyspace(KeyspaceRequest::Show { .. })
             );
             (!is_for_data).then(|| self.account_of(caller).tenant())

@@ -20,7 +20,9 @@ use shoal_protocol::transaction::{
 use shoal_storage::rules::Rule;
 
 use super::round::{StepRound, is_lasting, record_in, send_unawaited, state_in, step_call};
-use super::{TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at, patience, value_bytes};
+use super::{
+    TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at, patience, value_bytes,
+};
 use crate::quorum::ClusterView;
 use crate::task::restamping::STAMPS_MAX;
 use crate::task::{Call, RequestResult, TaskContext};
@@ -56,7 +58,11 @@ enum CommitStage {
 }
 
 impl TwoPhaseCommit {
-    pub(super) fn new(cluster: ClusterView<'_>, client: &Call<()>, transaction: Transaction) -> Result<Self, RequestError> {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        client: &Call<()>,
+        transaction: Transaction,
+    ) -> Result<Self, RequestError> {
         // Checks and gets hold other writers off, too.
         for pair in check_keys(cluster, &client.rights, Right::Write, &transaction.actions)?.windows(2) {
             check_regions(pair[0], pair[1])?;
@@ -97,7 +103,12 @@ impl TwoPhaseCommit {
         }
     }
 
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) -> TransactionEnd {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) -> TransactionEnd {
         let response = self.round.on_result(cx, index, result);
         if let Some(response) = &response
             && let Err(error) = self.note(index, response)
@@ -228,11 +239,19 @@ impl TwoPhaseCommit {
             (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
             (_, CommitStage::Closing(error)) => self.fail(cx, error),
             (Some(RecordState::Pending { attempt, coordinator }), CommitStage::Beginning(rival)) => {
-                if coordinator == coordinator_number(cx) { self.prepare(cx, attempt) } else { self.wait_for(cx, attempt, rival) }
+                if coordinator == coordinator_number(cx) {
+                    self.prepare(cx, attempt)
+                } else {
+                    self.wait_for(cx, attempt, rival)
+                }
             }
             // Another request has aborted the attempt.
             (None | Some(RecordState::Pending { .. }), _) => {
-                if now < self.give_up_at { self.begin(cx, None) } else { self.refuse(cx, Vec::new()) }
+                if now < self.give_up_at {
+                    self.begin(cx, None)
+                } else {
+                    self.refuse(cx, Vec::new())
+                }
             }
         }
     }
@@ -249,7 +268,12 @@ impl TwoPhaseCommit {
     }
 
     /// Gives another coordinator time for its attempt. `known` is the one that the last `Begin` has found.
-    fn wait_for(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId, known: Option<(AttemptId, Instant)>) -> TransactionEnd {
+    fn wait_for(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        attempt: AttemptId,
+        known: Option<(AttemptId, Instant)>,
+    ) -> TransactionEnd {
         let now = cx.cluster.now.instant;
         self.may_have_committed = true;
         if self.give_up_at <= now + LOOK_EVERY {
@@ -278,7 +302,9 @@ impl TwoPhaseCommit {
     fn succeed(&mut self, cx: &mut TaskContext<'_>, mut results: Vec<ActionResult>) -> TransactionEnd {
         self.may_have_committed = true;
         for (index, (action, result)) in self.transaction.actions.iter().zip(&mut results).enumerate() {
-            if let Some((_, own)) = self.prepared.remove(&index) && own.version == result.version {
+            if let Some((_, own)) = self.prepared.remove(&index)
+                && own.version == result.version
+            {
                 result.value = own.value;
             } else if action.kind == ActionKind::Get && result.version.is_some() {
                 self.round.read(cx, index, &action.place);
@@ -317,7 +343,12 @@ impl TwoPhaseCommit {
         }
     }
 
-    fn send_to_anchor(&mut self, cx: &mut TaskContext<'_>, step: TransactionStep, stage: CommitStage) -> TransactionEnd {
+    fn send_to_anchor(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        step: TransactionStep,
+        stage: CommitStage,
+    ) -> TransactionEnd {
         let call = step_call(cx, &self.anchor, self.transaction.idempotency_key, step);
         self.round.send(cx, 0, call);
         self.stage = stage;

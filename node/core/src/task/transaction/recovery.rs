@@ -46,8 +46,11 @@ impl TransactionRecovery {
             }
             RecordState::Finished(_) | RecordState::Refused(_) => None,
         });
-        let of_intent =
-            intent.map(|name| OpenAttempt { idempotency_key: name.idempotency_key, attempt: name.attempt, intent: Some(name) });
+        let of_intent = intent.map(|name| OpenAttempt {
+            idempotency_key: name.idempotency_key,
+            attempt: name.attempt,
+            intent: Some(name),
+        });
         let attempts = of_records.chain(of_intent).collect();
         Self { place, attempts, stage: RecoveryStage::AskingRecord, round: StepRound::default() }
     }

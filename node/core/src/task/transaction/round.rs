@@ -47,7 +47,12 @@ impl StepRound {
     }
 
     /// Returns the response in a result. After an error, the request is repeated or the round fails.
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) -> Option<ClientResponse> {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) -> Option<ClientResponse> {
         let call = self.open.remove(&index)?;
         let error = match result {
             Ok(response) => return Some(response),
@@ -104,8 +109,13 @@ impl StepRound {
     }
 }
 
-/// Returns the call for a step. Only `Begin` and `Prepare` need the client's rights: a transaction must end even if they do.
-pub(super) fn step_call(cx: &TaskContext<'_>, place: &Place, idempotency_key: IdempotencyKey, step: TransactionStep) -> Call {
+/// Returns the call for a step. Only `Begin` and `Prepare` need the client's rights: a transaction must end even if they are revoked.
+pub(super) fn step_call(
+    cx: &TaskContext<'_>,
+    place: &Place,
+    idempotency_key: IdempotencyKey,
+    step: TransactionStep,
+) -> Call {
     let sender = if matches!(step, TransactionStep::Begin { .. } | TransactionStep::Prepare { .. }) {
         cx.client.clone()
     } else {
@@ -115,7 +125,12 @@ pub(super) fn step_call(cx: &TaskContext<'_>, place: &Place, idempotency_key: Id
 }
 
 /// Sends a step once, outside of any round and of the client's deadline. If it fails, recovery does its work.
-pub(super) fn send_unawaited(cx: &mut TaskContext<'_>, place: &Place, idempotency_key: IdempotencyKey, step: TransactionStep) {
+pub(super) fn send_unawaited(
+    cx: &mut TaskContext<'_>,
+    place: &Place,
+    idempotency_key: IdempotencyKey,
+    step: TransactionStep,
+) {
     let deadline = cx.cluster.now.instant + super::patience(cx.cluster, place);
     let call = Call { deadline, ..step_call(cx, place, idempotency_key, step) };
     cx.call(UNAWAITED, call);

@@ -43,7 +43,11 @@ struct SnapshotKey {
 }
 
 impl SnapshotRead {
-    pub(super) fn new(cluster: ClusterView<'_>, client: &Call<()>, transaction: Transaction) -> Result<Self, RequestError> {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        client: &Call<()>,
+        transaction: Transaction,
+    ) -> Result<Self, RequestError> {
         check_keys(cluster, &client.rights, Right::Read, &transaction.actions)?;
         Ok(Self {
             actions: transaction.actions,
@@ -73,7 +77,12 @@ impl SnapshotRead {
         None
     }
 
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) -> TransactionEnd {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) -> TransactionEnd {
         if let Some(locking) = &mut self.locking {
             let result = locking.on_result(cx, index, result)?;
             return self.end_locking(cx, result);
@@ -104,7 +113,8 @@ impl SnapshotRead {
             result.value = None;
         }
         check_read_bytes(self.held_bytes() + value_bytes(&result))?;
-        self.reads[index] = SnapshotKey { version: state.ledger.version, has_lease: state.ledger.lease.is_some(), unmet, result };
+        self.reads[index] =
+            SnapshotKey { version: state.ledger.version, has_lease: state.ledger.lease.is_some(), unmet, result };
         Ok(())
     }
 
@@ -122,7 +132,8 @@ impl SnapshotRead {
 
         if self.passes_count == PASSES_BEFORE_LOCKING && !reads.iter().any(|read| read.has_lease) {
             // The client's idempotency key could find the record of an earlier snapshot.
-            let idempotency_key = IdempotencyKey { slot: coordinator_number(cx), stamp: Stamp::of(cx.cluster.now.wall) };
+            let idempotency_key =
+                IdempotencyKey { slot: coordinator_number(cx), stamp: Stamp::of(cx.cluster.now.wall) };
             let transaction = Transaction { actions: self.actions.clone(), idempotency_key, is_sent_once: true };
             self.locking = TwoPhaseCommit::new(cx.cluster, cx.client, transaction).ok();
         }
@@ -131,7 +142,11 @@ impl SnapshotRead {
 
     /// Ends with the results of the two-phase commit if it has all values. Reads find any other outcome themselves, and are
     /// refused neither for a lease nor for a quota.
-    fn end_locking(&mut self, cx: &mut TaskContext<'_>, result: Result<TransactionOutcome, RequestError>) -> TransactionEnd {
+    fn end_locking(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        result: Result<TransactionOutcome, RequestError>,
+    ) -> TransactionEnd {
         self.locking = None;
         if let Ok(Ok(results)) = result
             && self.actions.iter().zip(&results).all(|(action, result)| {
