@@ -18,6 +18,7 @@ mod read_then_write;
 mod restamping;
 pub(crate) mod settling;
 mod shared_poll;
+pub(crate) mod transaction;
 
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::error::RequestError;
@@ -33,6 +34,8 @@ use self::read_after_write::ReadAfterWrite;
 use self::read_then_write::ReadThenWrite;
 use self::restamping::Restamping;
 use self::settling::IntentSettling;
+use self::transaction::TransactionTask;
+use self::transaction::recovery::TransactionRecovery;
 use crate::quorum::ClusterView;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
@@ -50,6 +53,8 @@ pub(crate) enum Task {
     Restamping(Box<Restamping>),
     Settling(Box<IntentSettling>),
     SharedPoll(SharedPollId),
+    Transaction(TransactionTask),
+    TransactionRecovery(Box<TransactionRecovery>),
 }
 
 /// What carries out a request for data. Plain gets and puts need no task.
@@ -74,6 +79,8 @@ impl Task {
             Self::Restamping(task) => task.propose(cx),
             Self::Settling(task) => task.settle(cx),
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
+            Self::Transaction(task) => task.start(cx),
+            Self::TransactionRecovery(task) => task.start(cx),
         }
     }
 
@@ -91,10 +98,12 @@ impl Task {
             Self::Restamping(task) => task.on_result(cx, result),
             Self::Settling(task) => task.on_result(cx, index, result),
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
+            Self::Transaction(task) => task.on_result(cx, index, result),
+            Self::TransactionRecovery(task) => task.on_result(cx, index, result),
         }
     }
 
-    /// Continues after a timer of the gate or of a shared poll.
+    /// Continues after its own timer, or one of the gate or of a shared poll.
     pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
         if let Self::Gated(task) = self {
             task.woken(cx);
@@ -102,6 +111,10 @@ impl Task {
             task.repeat(cx);
         } else if let Self::SharedPoll(id) = self {
             shared_poll::tend(cx, *id);
+        } else if let Self::Transaction(task) = self {
+            task.advance(cx);
+        } else if let Self::TransactionRecovery(task) = self {
+            task.advance(cx);
         }
     }
 }

@@ -130,6 +130,7 @@ impl WorkerRun<'_> {
                 call.request,
                 ClientRequest::Data(_)
                     | ClientRequest::Batch(_)
+                    | ClientRequest::Transaction(_)
                     | ClientRequest::Keyspace(KeyspaceRequest::Show { .. })
             );
             (!is_for_data).then(|| self.account_of(caller).tenant())
