@@ -48,7 +48,7 @@ pub struct ConditionalWrite {
 pub enum Change {
     /// Write a value. This ends a lease on the key.
     Put {
-        /// The value. It cannot expire.
+        /// The value. Without an expiry it gets the keyspace's `ttl_s`, if there is one.
         value: Value,
         /// What must be true of the key.
         condition: Condition,
@@ -92,7 +92,7 @@ pub enum Change {
     },
     /// Apply a JSON merge patch (RFC 7396) to the value. An absent key counts as `null`. This ends a lease on the key.
     Patch {
-        /// The patch, as JSON. It cannot expire.
+        /// The patch, as JSON. If it has an expiry, that replaces the one of the value.
         patch: Value,
         /// The `where` of a query, as JSON. The key must have a value that matches it.
         filter: Option<String>,
@@ -320,10 +320,15 @@ impl ConditionalWrite {
         self.change.check()
     }
 
-    /// Returns a hash that tells this write from another one with the same idempotency key.
+    /// Returns a hash that tells this write from another one with the same idempotency key. It leaves out the time of
+    /// expiry, which each repetition may compute anew.
     #[must_use]
     pub fn digest(&self) -> u32 {
-        let [a, b, c, d, ..] = *blake3::hash(&codec::encode(&(&self.change, self.fence))).as_bytes();
+        let mut change = self.change.clone();
+        if let Change::Put { value, .. } | Change::Patch { patch: value, .. } = &mut change {
+            value.expires_at = None;
+        }
+        let [a, b, c, d, ..] = *blake3::hash(&codec::encode(&(&change, self.fence))).as_bytes();
         u32::from_le_bytes([a, b, c, d])
     }
 }
@@ -355,6 +360,19 @@ impl Change {
         self.value().map_or(0, |value| value.bytes.len()) + filter_bytes
     }
 
+    /// Returns whether the change can have an expiry: it is a put or a patch.
+    #[must_use]
+    pub const fn can_expire(&self) -> bool {
+        matches!(self, Self::Put { .. } | Self::Patch { .. })
+    }
+
+    /// Gives a put or a patch this expiry, unless it has one.
+    pub fn expire_by_default(&mut self, expires_at: Option<WallTime>) {
+        if let Self::Put { value, .. } | Self::Patch { patch: value, .. } = self {
+            value.expires_at = value.expires_at.or(expires_at);
+        }
+    }
+
     /// Returns whether the change does more than to delete a value or to keep it.
     #[must_use]
     pub const fn brings_content(&self) -> bool {
@@ -375,7 +393,7 @@ impl Change {
     /// Checks what needs no stored data.
     ///
     /// # Errors
-    /// `Limit`: the value is too large or too deep. `BadRequest`: it expires, the lease is too short or too long,
+    /// `Limit`: the value is too large or too deep. `BadRequest`: a lock has an expiry, its lease is too short or too long,
     /// the bounds contradict each other, or a patch is not JSON. `BadQuery`: its filter is invalid.
     pub fn check(&self) -> Result<(), RequestError> {
         let limit = |limit: &str, actual: usize, max: usize| {
@@ -388,8 +406,8 @@ impl Change {
                 return limit("consistent_value", value.bytes.len(), VERSIONED_BYTES_MAX);
             } else if let Some(depth) = value.excess_depth() {
                 return limit("json_depth", depth, JSON_DEPTH_MAX);
-            } else if value.expires_at.is_some() {
-                return bad("a value in a consistent keyspace cannot expire; use a lease");
+            } else if value.expires_at.is_some() && !self.can_expire() {
+                return bad("a lock ends with its lease, and cannot have an expiry");
             }
         }
 
@@ -509,7 +527,7 @@ pub fn proposer_patience(farthest: Distance) -> Duration {
 }
 
 /// Largest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
-pub const VERSIONED_BYTES_MAX: usize = 64 << 10;
+pub const VERSIONED_BYTES_MAX: usize = 1 << 20;
 /// The greatest version at which a key begins: the year 2223, and 10^15 below 2^53.
 const FIRST_VERSION_MAX: u64 = 8_000_000_000_000_000;
 /// Shortest lease, in ms: a few round trips.

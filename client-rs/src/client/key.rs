@@ -285,7 +285,7 @@ impl Key {
         (self.options.expires_in.is_some() || self.info.spec.ttl_s().is_some()) && operation.patches_by_adding()
     }
 
-    fn expiry(&self) -> Option<WallTime> {
+    pub(super) fn expiry(&self) -> Option<WallTime> {
         let millis = u64::try_from(self.options.expires_in?.as_millis()).unwrap_or(u64::MAX);
         Some(WallTime(self.client.engine.clock.now().wall.0.saturating_add(millis)))
     }

@@ -419,6 +419,8 @@ impl Scan {
         // A skim does not find every fault, and a backup must not replace a good copy by a wrong one.
         let needs_object = view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
         let object = needs_object.then(|| decode(&row.object)).transpose()?;
+        let versioned = object.as_ref().filter(|_| self.info.spec.kind.has_versions());
+        let view = versioned.map(|object| object.client_view(self.info.spec.conflict(), self.client.time())).or(view);
         let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
         Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease, lifetime })
     }

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{LeaseTerms, Value, View};
+use shoal_protocol::time::WallTime;
 use tokio::time::sleep;
 
 use super::digits::json_after;
@@ -64,6 +65,19 @@ impl Versioned {
     #[must_use]
     pub fn fenced(&self, fence: Version) -> Self {
         Self { key: self.key.clone(), fence: Some(fence) }
+    }
+
+    /// Makes puts and patches set the lifetime of the value. Without this, a put gets the keyspace's `ttl` or no end, and a patch
+    /// keeps the expiry. An addition always keeps it.
+    #[must_use]
+    pub fn expires_in(&self, time: Duration) -> Self {
+        Self { key: self.key.expires_in(time), fence: self.fence }
+    }
+
+    /// Makes `update` and [`Current::replace`] begin a new lifetime, as a put does.
+    #[must_use]
+    pub fn new_lifetime(&self) -> Self {
+        Self { key: self.key.new_lifetime(), fence: self.fence }
     }
 
     /// Reads the newest value.
@@ -208,7 +222,8 @@ impl Versioned {
     ///
     /// # Errors
     /// See `Versioned`.
-    pub async fn apply(&self, change: Change) -> Result<Done, Error> {
+    pub async fn apply(&self, mut change: Change) -> Result<Done, Error> {
+        change.expire_by_default(self.key.expiry());
         self.key.client.engine.decide(&self.key, change, self.fence).await
     }
 
@@ -261,18 +276,28 @@ impl Current {
         self.version
     }
 
+    /// Returns when the value expires; `None` for never, or if the key is absent.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<WallTime> {
+        self.value.as_ref()?.expires_at
+    }
+
     /// Returns the lease, if the key is a lock that is held.
     #[must_use]
     pub const fn lease(&self) -> Option<LeaseTerms> {
         self.lease
     }
 
-    /// Writes `value` as JSON if the key is still as it was read, and returns the new version.
+    /// Writes `value` as JSON if the key is still as it was read, and returns the new version. The value keeps its expiry, unless the
+    /// handle has `expires_in` or `new_lifetime`.
     ///
     /// # Errors
     /// `changed`, `absent` or `exists`; see `Versioned` for others.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
-        self.key.put_value(Value::json(json_after(self.value.as_slice(), value)?), self.condition()).await
+        let key = &self.key.key;
+        let expires_at = key.expiry().or_else(|| self.expires_at().filter(|_| !key.options.is_lifetime_new));
+        let value = Value { expires_at, ..Value::json(json_after(self.value.as_slice(), value)?) };
+        self.key.put_value(value, self.condition()).await
     }
 
     /// Deletes the value if the key is still as it was read.

@@ -207,7 +207,7 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
                 session.observe(clock, &place, &object);
             }
             let wall = clock.now().wall;
-            let view = Some(object.view(info.spec.conflict(), wall));
+            let view = Some(object.client_view(info.spec.conflict(), wall));
             let lifetime = object.document_lifetime(info.spec.conflict(), wall);
             let (version, lease) = version_in(info, &object);
             WatchEvent::Changed(Row { collection, key, view, context, version, lease, lifetime })

@@ -3,13 +3,14 @@
 //! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`apply`, `ledger`),
 //! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
 //! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
-//! `lease_timers` starts a round for a lock that is not renewed.
+//! `lease_timers` starts a round for a lock that is not renewed, and `due_reads` for an expired value or an open transaction.
 //! Any node may propose for any key at any time. Coordinators choose the same one only because that is faster.
 //! Source: docs/design/conditional-writes.md.
 //! Invariants: every request gets one response, by its deadline. A write that was part of an `Accept` completes with
 //! its outcome or with `unknown`. Nothing here needs to survive a restart.
 
 mod apply;
+mod due_reads;
 mod fair_cache;
 mod in_flight;
 mod invariants;
@@ -30,12 +31,13 @@ use shoal_protocol::conditional::Proposal;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Instant, WallTime};
 
+use self::due_reads::DueReads;
 use self::in_flight::OpenVotes;
 pub use self::ledger::StoredResultLimits;
 use shoal_storage::table::Table;
-use shoal_storage::{LockLease, RowKey};
+use shoal_storage::{DueRows, RowKey};
 
 use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
@@ -50,6 +52,9 @@ pub struct Proposer<T> {
     shares: ProposerShares,
     votes: OpenVotes,
     remembered: Remembered,
+    due: DueReads,
+    /// See `set_passed`.
+    passed: Option<WallTime>,
     limits: StoredResultLimits,
     rng: ChaCha8Rng,
     metrics: ProposerMetrics,
@@ -65,8 +70,8 @@ pub enum ProposerInput<T> {
     PeerDown(NodeId),
     /// The time of `Proposer::next_deadline` has come.
     Tick,
-    /// A store of this node has these locks. They may have been renewed or released since.
-    Found(Vec<(RowKey, LockLease)>),
+    /// A store of this node has these rows. They may have changed since.
+    Found(DueRows),
 }
 
 /// A request of a coordinator.
@@ -149,10 +154,17 @@ impl<T> Proposer<T> {
             shares: ProposerShares::default(),
             votes: OpenVotes::new(first_id),
             remembered: Remembered::new(),
+            due: DueReads::default(),
+            passed: None,
             limits,
             rng: ChaCha8Rng::from_seed(seed),
             metrics: ProposerMetrics::default(),
         }
+    }
+
+    /// Sets the time by which values expire; with `None`, no value does. A delete is final, so the time must certainly have passed.
+    pub const fn set_passed(&mut self, passed: Option<WallTime>) {
+        self.passed = passed;
     }
 
     /// Handles one input, and appends the effects to `out`.
@@ -167,12 +179,9 @@ impl<T> Proposer<T> {
                 }
             }
             ProposerInput::Tick => self.tick(&mut at),
-            ProposerInput::Found(locks) => {
-                for (key, lease) in locks {
-                    self.remembered.timers.found(cluster, key, lease);
-                }
-            }
+            ProposerInput::Found(rows) => self.found(cluster, rows),
         }
+        self.read_due(cluster);
 
         while let Some((tenant, place)) = self.shares.next_permit() {
             self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, tenant));
@@ -219,7 +228,7 @@ impl<T> Proposer<T> {
         self.push(place, partition, waiter);
     }
 
-    /// Reads a lock on behalf of no client. Like every read, that ends a lease which was not renewed.
+    /// Reads a key on behalf of no client. Like every read, that deletes a value whose lease or lifetime has ended.
     fn read_lock(&mut self, now: Instant, key: &RowKey) {
         if self.shares.admit(LEASE_READER, REQUEST_BYTES) {
             let waiter = Waiter {

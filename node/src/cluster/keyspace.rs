@@ -56,7 +56,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_enum)]
     conflict: Option<ConflictArg>,
     /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each write.
-    #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl", "ttl_max", "level"])]
+    #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl_max", "level"])]
     consistent: bool,
     /// How keys are distributed: all keys of a collection together and in order, or each key separately.
     #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
@@ -156,8 +156,8 @@ impl QuorumArg {
 
 impl CreateArgs {
     fn spec(&self) -> KeyspaceSpec {
-        let (quorum, ttl_s, ttl_max_s) = (self.quorum.mode(), self.ttl, self.ttl_max);
-        let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s };
+        let (quorum, ttl_max_s) = (self.quorum.mode(), self.ttl_max);
+        let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_max_s };
         KeyspaceSpec {
             class: ReplicationClass::new(self.n, self.r.unwrap_or(MAJORITY), self.w.unwrap_or(MAJORITY)),
             layout: match self.layout {
@@ -171,6 +171,7 @@ impl CreateArgs {
                 None => KeyspaceKind::Consistent,
             },
             no_dictionary: self.no_dictionary,
+            ttl_s: self.ttl,
             level: self.level.unwrap_or_default(),
         }
     }

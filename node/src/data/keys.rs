@@ -81,10 +81,13 @@ pub(crate) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> R
         let Some(key) = args.conditions.key(&client, &args.target.address, args.if_absent).await? else {
             return print_written(&args.target.address, &put_value(&client, &args, value).await?, out);
         };
-        if !args.target.path.is_empty() || args.acks.is_given() || args.value.expires() {
-            return Err(Failure::usage(
-                "a consistent keyspace has no maps, and takes neither --w, --sloppy nor --expires-in",
-            ));
+        if !args.target.path.is_empty() || args.acks.is_given() {
+            return Err(Failure::usage("a consistent keyspace has no maps, and takes neither --w nor --sloppy"));
+        }
+        let key = args.value.lifetime().map_or(key.clone(), |time| key.expires_in(time));
+        let mut value = value;
+        if args.value.keep_expiry {
+            value.expires_at = key.read().await?.expires_at();
         }
         conditional::apply(&key, Change::Put { value, condition: args.conditions.condition(args.if_absent) }, out).await
     };

@@ -66,9 +66,12 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         };
 
         let is_plain = args.add.is_empty() && args.set_add.is_empty() && args.set_remove.is_empty();
-        if !is_plain || args.acks.is_given() || args.expires_in.is_some() {
-            return Err(Failure::usage("a consistent keyspace takes only a merge patch and its conditions"));
+        if !is_plain || args.acks.is_given() {
+            return Err(Failure::usage(
+                "a consistent keyspace takes only a merge patch, its conditions and its expiry",
+            ));
         }
+        let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
         print_version(&key, key.patch_when(&merge, &filter, args.conditions.condition(false)).await?, out)
     };
     connect.in_session(patch).await.map_err(|failure| match failure.code() {

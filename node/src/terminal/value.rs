@@ -44,11 +44,11 @@ pub(crate) struct ValueArgs {
 impl ValueArgs {
     /// Returns a handle that gives written values the expiry of these arguments, by the time of the cluster.
     pub(crate) fn expiring(&self, key: Key) -> Key {
-        self.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds.into())))
+        self.lifetime().map_or(key.clone(), |time| key.expires_in(time))
     }
 
-    pub(crate) const fn expires(&self) -> bool {
-        self.expires_in.is_some()
+    pub(crate) fn lifetime(&self) -> Option<Duration> {
+        self.expires_in.map(|seconds| Duration::from_secs(seconds.into()))
     }
 
     pub(crate) fn read(&self) -> Result<Value, Failure> {

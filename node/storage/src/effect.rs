@@ -24,7 +24,7 @@ use crate::lww::LwwKeyspaces;
 use crate::maintenance::cuts::{TreeRead, TreeResult};
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::scrubbing::{RangeRepair, RangesRepaired, ScrubRequest};
-use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
+use crate::maintenance::sweeping::{DueRows, Sweep, Swept};
 use crate::maintenance::usage::UsageTask;
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
@@ -390,8 +390,8 @@ pub enum RepairEvent {
     Quarantined { partition: Partition, quarantine: Quarantine },
     /// Result of `verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
-    /// A sweep has found these locks held.
-    Locks(Vec<(RowKey, LockLease)>),
+    /// A sweep has found rows that their proposers must read.
+    Due(Box<DueRows>),
     /// The task of `measure`, after one step.
     Usage(Box<UsageTask>),
 }

@@ -86,7 +86,7 @@ pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats, SizedCollection};
 pub use maintenance::scrubbing::{RangeRepair, RangeRepairTask, RangesRepaired, ScrubRequest};
-pub use maintenance::sweeping::{LockLease, Sweep, Swept};
+pub use maintenance::sweeping::{DueRows, LockLease, Sweep, Swept};
 pub use maintenance::usage::{UsageSearch, UsageSum, UsageTask};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};

@@ -22,6 +22,8 @@ pub struct KeyspaceSpec {
     /// Whether nodes compress the values without trained dictionaries, which keep fragments of deleted values on their
     /// disks. Small values then take more space.
     pub no_dictionary: bool,
+    /// Default lifetime of register values in seconds.
+    pub ttl_s: Option<u32>,
     /// The level of requests that name none. A consistent keyspace has no levels, and leaves this `Local`.
     #[serde(default, skip_serializing_if = "Level::is_local")]
     pub level: Level,
@@ -36,8 +38,6 @@ pub enum KeyspaceKind {
         conflict: Conflict,
         /// Which acknowledgements count.
         quorum: QuorumMode,
-        /// Default lifetime of register values in seconds.
-        ttl_s: Option<u32>,
         /// Makes this an *expiring keyspace*, whose keys leave no tombstones: the longest lifetime of a value in seconds.
         /// Such a keyspace has only registers, under `lww`, and its `ttl_s` is at most this.
         ttl_max_s: Option<u32>,
@@ -50,17 +50,24 @@ impl KeyspaceSpec {
     /// Returns the settings for three replicas and majority quorums.
     #[must_use]
     pub const fn new(layout: KeyspaceLayout, kind: KeyspaceKind) -> Self {
-        Self { class: ReplicationClass::new(3, 0, 0), layout, kind, no_dictionary: false, level: Level::Local }
+        Self {
+            class: ReplicationClass::new(3, 0, 0),
+            layout,
+            kind,
+            no_dictionary: false,
+            ttl_s: None,
+            level: Level::Local,
+        }
     }
 
-    /// Returns the settings with this quorum mode and default lifetime; `None` if the kind does not allow them.
+    /// Returns the settings with this quorum mode and default lifetime; `None` if the kind does not allow the mode.
     #[must_use]
     pub const fn changed(self, quorum: QuorumMode, ttl_s: Option<u32>) -> Option<Self> {
         match self.kind {
             KeyspaceKind::Merging { conflict, ttl_max_s, .. } => {
-                Some(Self { kind: KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s }, ..self })
+                Some(Self { kind: KeyspaceKind::Merging { conflict, quorum, ttl_max_s }, ttl_s, ..self })
             }
-            KeyspaceKind::Consistent if matches!((quorum, ttl_s), (QuorumMode::Strict, None)) => Some(self),
+            KeyspaceKind::Consistent if matches!(quorum, QuorumMode::Strict) => Some(self.with_ttl(ttl_s)),
             KeyspaceKind::Consistent => None,
         }
     }
@@ -75,12 +82,9 @@ impl KeyspaceSpec {
     }
 
     /// Sets the default lifetime in seconds.
-    ///
-    /// # Panics
-    /// If a consistent keyspace is given one. Use `changed` for input.
     #[must_use]
     pub const fn with_ttl(self, ttl_s: Option<u32>) -> Self {
-        self.changed(self.quorum(), ttl_s).expect("a consistent keyspace has no default lifetime")
+        Self { ttl_s, ..self }
     }
 
     /// Returns the rule by which objects are viewed. The value of a consistent key is a sibling of its hidden `Ledger`.
@@ -113,10 +117,7 @@ impl KeyspaceSpec {
     /// Returns the default lifetime of values.
     #[must_use]
     pub const fn ttl_s(&self) -> Option<u32> {
-        match self.kind {
-            KeyspaceKind::Merging { ttl_s, .. } => ttl_s,
-            KeyspaceKind::Consistent => None,
-        }
+        self.ttl_s
     }
 
     /// Returns the longest lifetime of values, if this is an expiring keyspace.
@@ -133,7 +134,7 @@ impl KeyspaceKind {
     /// Returns the merging kind with strict quorums and no expiry.
     #[must_use]
     pub const fn merging(conflict: Conflict) -> Self {
-        Self::Merging { conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None }
+        Self::Merging { conflict, quorum: QuorumMode::Strict, ttl_max_s: None }
     }
 
     /// Returns whether keys have versions, conditions and locks instead of contexts.

@@ -116,13 +116,9 @@ mod tests {
 
     const SPEC: KeyspaceSpec = KeyspaceSpec::new(
         KeyspaceLayout::Key,
-        KeyspaceKind::Merging {
-            conflict: Conflict::Lww,
-            quorum: QuorumMode::Strict,
-            ttl_s: Some(60),
-            ttl_max_s: Some(80),
-        },
-    );
+        KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: QuorumMode::Strict, ttl_max_s: Some(80) },
+    )
+    .with_ttl(Some(60));
 
     fn put(expires_at: Option<u64>) -> Operation {
         Operation::Put { value: Value { expires_at: expires_at.map(WallTime), ..Value::json("1") } }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::body::Body;
 use super::dot_map::DotMap;
 use super::register::Entry;
-use super::{ContentType, Object, Value};
+use super::{Conflict, ContentType, Object, Value, View};
 use crate::causality::{Context, Dot};
 use crate::codec;
 use crate::conditional::{Ballot, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Version};
@@ -104,6 +104,18 @@ impl Versioned {
         self.value.as_ref().map(|_| self.ledger.version)
     }
 
+    /// Replaces the value, and moves its expiry into the ledger.
+    pub fn set_value(&mut self, mut value: Option<Value>) {
+        self.ledger.expires_at = value.as_mut().and_then(|value| value.expires_at.take());
+        self.value = value;
+    }
+
+    /// Returns the value with its expiry. The value counts until a proposer has deleted it, also after that time.
+    #[must_use]
+    pub fn expiring_value(&self) -> Option<Value> {
+        self.value.clone().map(|value| Value { expires_at: self.ledger.expires_at, ..value })
+    }
+
     /// Returns the object that replicas store.
     #[must_use]
     pub fn object(&self) -> Object {
@@ -167,6 +179,13 @@ impl Epoch {
 }
 
 impl Object {
+    /// Returns the same as `view`, but the value of a consistent key has the expiry from its ledger.
+    #[must_use]
+    pub fn client_view(&self, conflict: Conflict, wall: WallTime) -> View {
+        let value = Versioned::of(self).and_then(|state| state.expiring_value());
+        value.map_or_else(|| self.view(conflict, wall), |value| View::Register { values: vec![value] })
+    }
+
     /// Returns whether this is a key of a consistent keyspace that has a ledger and no value.
     #[must_use]
     pub fn has_only_ledger(&self) -> bool {
@@ -196,7 +215,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::object::{Conflict, Purged, View, merge};
+    use crate::object::{Purged, merge};
 
     fn state(ballot: u64) -> Versioned {
         let value = (!ballot.is_multiple_of(3)).then(|| Value::json(ballot.to_string()));
@@ -216,6 +235,16 @@ mod tests {
             prop_assert_eq!(Standing::of(merged.context()).promised, Epoch(promised).max(Ballot(a.max(b)).epoch()));
             prop_assert_eq!(Object::decode(&merged.encode()), Ok(merged));
         }
+    }
+
+    #[test]
+    fn no_reader_and_no_sweep_expires_a_value_by_its_own_clock() {
+        let value = Value { expires_at: Some(WallTime(5)), ..Value::json("1") };
+        let mut state = state(10_001);
+        state.set_value(Some(value.clone()));
+
+        assert_eq!(state.object().expiring(), []);
+        assert_eq!(state.shown().client_view(Conflict::Siblings, WallTime(9)), View::Register { values: vec![value] });
     }
 
     #[test]

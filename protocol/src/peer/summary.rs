@@ -13,7 +13,7 @@ use super::{PeerResponse, PeerScan, Refusal};
 use crate::address::Place;
 use crate::codec;
 use crate::conditional::Standing;
-use crate::object::{Conflict, Digest, DigestKey, Object};
+use crate::object::{Conflict, Digest, DigestKey, Object, Versioned};
 use crate::query::{Query, Subtotals};
 use crate::time::WallTime;
 
@@ -190,6 +190,25 @@ impl RowFilter<'_> {
         }
         Ok(found)
     }
+
+    /// Does the same for a row of a consistent keyspace; `None` if its proposer must decide. The result counts only if a
+    /// majority has these bytes.
+    #[must_use]
+    pub fn check_vote(self, object: &Bytes, weight: &mut usize) -> Option<Result<RowMatch, Mismatch>> {
+        *weight += object.len();
+        let state = voted_state(object, self.wall)?;
+        let is_whole = self.values && self.query.select.is_empty();
+        let shown = |found| if is_whole { RowMatch { object: state.shown().encode(), ..found } } else { found };
+        Some(self.check(object, weight).map(shown))
+    }
+}
+
+/// Returns the state in a row, if its replica stands for it, and a read would show it as it is.
+fn voted_state(object: &Bytes, wall: WallTime) -> Option<Versioned> {
+    let object = Object::decode_shared(object).ok().filter(|object| Standing::of(object.context()).is_vote())?;
+    Versioned::of(&object).filter(|Versioned { ledger, .. }| {
+        ledger.intent.is_none() && ledger.lease.is_none() && ledger.expires_at.is_none_or(|end| wall < end)
+    })
 }
 
 /// The rows that a store has read for a request.
@@ -212,7 +231,7 @@ impl RowsPage<'_> {
             let summary = RowSummary {
                 digest: Digest::of_encoded(self.key, &place, object),
                 bytes: u32::try_from(object.len()).unwrap_or(u32::MAX),
-                may_be_live: Object::is_absent_in(object, conflict, wall) == Ok(false) || self.lacks_vote(object),
+                may_be_live: Object::is_absent_in(object, conflict, wall) == Ok(false) || self.needs_proposer(object),
             };
             (place.collection, place.key, summary)
         };
@@ -224,7 +243,12 @@ impl RowsPage<'_> {
         let (mut first, mut bytes_left) = (0, self.summarize.above_bytes as usize);
         for (at, row) in self.rows.iter().enumerate() {
             if let Some(filter) = filter {
-                self.extend(&mut run, row, filter.check(&row.2, weight), &mut bytes_left);
+                let checked = if self.summarize.has_votes {
+                    filter.check_vote(&row.2, weight)
+                } else {
+                    Some(filter.check(&row.2, weight))
+                };
+                Self::extend(&mut run, row, checked, &mut bytes_left);
             }
             let is_last = at + 1 == self.rows.len() || *weight >= WEIGHT_MAX;
             let ends_range = is_last || is_boundary(&row.0, &row.1);
@@ -247,18 +271,17 @@ impl RowsPage<'_> {
     }
 
     /// Adds a row to a run. A match takes its size from `bytes_left`.
-    fn extend(&self, run: &mut RowRun, row: &NamedRow, checked: Result<RowMatch, Mismatch>, bytes_left: &mut usize) {
+    fn extend(run: &mut RowRun, row: &NamedRow, checked: Option<Result<RowMatch, Mismatch>>, bytes_left: &mut usize) {
         let bytes = u32::try_from(bytes_of(row)).unwrap_or(u32::MAX);
         run.bytes = run.bytes.saturating_add(bytes);
         match checked {
-            Ok(found) if !self.summarize.has_votes && found.bytes_count() <= *bytes_left => {
+            Some(Ok(found)) if found.bytes_count() <= *bytes_left => {
                 *bytes_left -= found.bytes_count();
                 run.found = Some(FoundRow::Match(found));
             }
-            Ok(_) => run.found = Some(FoundRow::Read),
-            Err(_) if self.lacks_vote(&row.2) => run.found = Some(FoundRow::Read),
-            Err(Mismatch::Filtered) => run.filtered_count += 1,
-            Err(Mismatch::Deleted) => {
+            Some(Ok(_)) | None => run.found = Some(FoundRow::Read),
+            Some(Err(Mismatch::Filtered)) => run.filtered_count += 1,
+            Some(Err(Mismatch::Deleted)) => {
                 run.deleted_count += 1;
                 run.deleted_bytes = run.deleted_bytes.saturating_add(bytes);
             }
@@ -284,9 +307,9 @@ impl RowsPage<'_> {
         RangeSummary { last, digest: Digest::of_encoded(self.key, &after, blake3::hash(&content).as_bytes()), runs }
     }
 
-    /// Returns whether a state of a consistent keyspace is only a copy. It can then hide one that matches.
-    fn lacks_vote(&self, object: &Bytes) -> bool {
-        self.summarize.has_votes && !Object::context_in(object).is_ok_and(|context| Standing::of(&context).is_vote())
+    /// Returns whether a read of a consistent key can show another state, although a majority has this one.
+    fn needs_proposer(&self, object: &Bytes) -> bool {
+        self.summarize.has_votes && voted_state(object, self.summarize.wall).is_none()
     }
 }
 

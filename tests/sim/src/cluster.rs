@@ -161,14 +161,14 @@ impl Sim {
         if options.days {
             scenario.shorten_days(&mut dice);
         }
-        if options.consistent {
+        if options.consistent && !options.documents {
             scenario.make_consistent();
             if options.mix {
                 scenario.unmount_two(&mut dice);
             }
         }
         if options.documents {
-            scenario.hold_documents(&mut dice);
+            scenario.hold_documents(&mut dice, options.consistent);
         }
         if options.workers {
             (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));

@@ -179,12 +179,13 @@ fn note(
     if row.groups.len() > GROUPS_COUNT_MAX { Err(GroupRefusal::TooManyGroups) } else { Ok(row.encode()) }
 }
 
-/// Most removals that an invitation outlasts. With the other limits, the row fits into one consistent value.
+/// Most removals that an invitation outlasts. With the other limits, the row fits into `ROW_BYTES_MAX`.
 const REMOVALS_COUNT_MAX: u16 = 256;
+/// Largest row of a group or a user, in bytes. Nodes read and cache such rows to check requests.
+pub(crate) const ROW_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::VERSIONED_BYTES_MAX;
     use shoal_protocol::group::{EMAIL_BYTES_MAX, InvitationSecret};
 
     use super::*;
@@ -268,7 +269,7 @@ mod tests {
             open.removals_count = REMOVALS_COUNT_MAX;
         }
 
-        assert!(group.encode().bytes.len() <= VERSIONED_BYTES_MAX);
+        assert!(group.encode().bytes.len() <= ROW_BYTES_MAX);
         let refusal = |change| apply(Some(&group.encode()), &change, NOW).unwrap_err();
         assert_eq!(refusal(by(0, invite(999, "viewer"))), GroupRefusal::TooManyInvitations);
         assert_eq!(refusal(by(999, GroupChange::Accept(InvitationSecret(id(0))))), GroupRefusal::TooManyMembers);

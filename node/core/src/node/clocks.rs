@@ -210,9 +210,9 @@ impl Clocks {
     pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
         // This node's monotonic clock can jump, too. So it advances the report of another node only a little.
         let others = self.others.values().map(|clock| wall_at(clock.shows, now.min(clock.heard_at + REPORT_RUNS_FOR)));
-        let mut reached: Vec<WallTime> = others.chain([wall_at(self.own.shows, now)]).collect();
-        reached.sort_unstable();
-        reached.iter().rev().nth(members_count.max(reached.len()) / 2).copied().min(self.trusted(now))
+        let mut reached: smallvec::SmallVec<[WallTime; 16]> = others.chain([wall_at(self.own.shows, now)]).collect();
+        let index = reached.len().checked_sub(1 + members_count.max(reached.len()) / 2)?;
+        Some(*reached.select_nth_unstable(index).1).min(self.trusted(now))
     }
 
     const fn used(&self) -> i64 {

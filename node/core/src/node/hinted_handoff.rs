@@ -217,7 +217,7 @@ impl Node {
             | RepairEvent::Flushed
             | RepairEvent::Ingested { .. }
             | RepairEvent::Purged { .. }
-            | RepairEvent::Locks(_)
+            | RepairEvent::Due(_)
             | RepairEvent::Usage(_)
             | RepairEvent::Quarantined { .. }
             | RepairEvent::Verified { .. } => {}

@@ -226,7 +226,7 @@ impl Node {
                 self.notify_repair(cx, RepairInput::Quarantined { partition, quarantine });
             }
             RepairEvent::Usage(task) => self.on_usage_step(cx.now.instant, cell, *task, cx.out),
-            RepairEvent::Locks(locks) => self.found_locks(cx, cell, locks),
+            RepairEvent::Due(rows) => self.found_due_rows(cx, cell, *rows),
             RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } | RepairEvent::Flushed => {}
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_protocol::id::Partition;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, LockLease, RowKey, is_hint_partition};
+use shoal_storage::{CellId, DueRows, is_hint_partition};
 
 use super::work::StepContext;
 use super::{Effect, Node};
@@ -24,9 +24,9 @@ impl Node {
         }
     }
 
-    /// Lets the proposer of a cell measure the leases that a sweep has found.
-    pub(super) fn found_locks(&mut self, cx: &mut StepContext<'_>, cell: CellId, locks: Vec<(RowKey, LockLease)>) {
-        self.in_worker(self.cells.worker_of(cell), |worker| worker.run_proposer(cx, ProposerInput::Found(locks)));
+    /// Gives the proposer of a cell the rows that a sweep has found.
+    pub(super) fn found_due_rows(&mut self, cx: &mut StepContext<'_>, cell: CellId, rows: DueRows) {
+        self.in_worker(self.cells.worker_of(cell), |worker| worker.run_proposer(cx, ProposerInput::Found(rows)));
     }
 
     /// Lets handoff count the hints of a store again, if a sweep has removed some.

@@ -35,8 +35,8 @@ pub(super) fn apply(
     }
 
     let next = |value, lease| NextContent { value, lease, fence, number: None };
-    let fitting = |value: Value| {
-        if value.bytes.len() > VERSIONED_BYTES_MAX { Err(Unmet::TooLarge) } else { Ok(next(Some(value), None)) }
+    let fitting = |value: Value, bytes_max: usize| {
+        if value.bytes.len() > bytes_max { Err(Unmet::TooLarge) } else { Ok(next(Some(value), None)) }
     };
     let own_lease = |fence| lease.filter(|lease| lease.fence == fence).ok_or(Unmet::NotHeld);
     match *change {
@@ -50,7 +50,8 @@ pub(super) fn apply(
             };
             let beyond = if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
             let sum = number.checked_add(by).filter(is_allowed).ok_or(beyond)?;
-            Ok(NextContent { number: Some(sum), ..next(Some(Value::json(sum.to_string())), None) })
+            let value = Value { expires_at: state.ledger.expires_at, ..Value::json(sum.to_string()) };
+            Ok(NextContent { number: Some(sum), ..next(Some(value), None) })
         }
         Change::Acquire { ref value, lease_ms } => {
             if let Some(LeaseTerms { fence, lease_ms }) = lease {
@@ -61,11 +62,14 @@ pub(super) fn apply(
         }
         Change::Renew { fence } => own_lease(fence).map(|lease| next(state.value.clone(), Some(lease))),
         Change::Release { fence } => own_lease(fence).map(|_| next(None, None)),
-        Change::Refence { .. } => Ok(next(state.value.clone(), lease)),
-        Change::Group(ref change) => fitting(groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?),
+        Change::Refence { .. } => Ok(next(state.expiring_value(), lease)),
+        Change::Group(ref change) => {
+            fitting(groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?, groups::ROW_BYTES_MAX)
+        }
         Change::Patch { ref patch, ref filter, condition } => {
             check(state, condition)?;
-            fitting(patched(state, patch, filter.as_deref())?)
+            let expires_at = patch.expires_at.or(state.ledger.expires_at);
+            fitting(Value { expires_at, ..patched(state, patch, filter.as_deref())? }, VERSIONED_BYTES_MAX)
         }
     }
 }

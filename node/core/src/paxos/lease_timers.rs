@@ -106,7 +106,7 @@ impl LeaseTimers {
 }
 
 /// Returns how many reachable replicas propose for a key before this node; `None` if this node does not hold the key any more.
-fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
+pub(super) fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
     cluster.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
     let mut owners = cluster.rings.owners(key.partition());
     order_proposers(&key.place(), &mut owners);

@@ -6,12 +6,14 @@
 //! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been applied to this
 //! state.
 
+pub(super) mod expiry;
+
 use shoal_protocol::conditional::{Ballot, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Version};
 use shoal_protocol::object::{LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_storage::rules::Rule;
 
-use super::apply::apply;
+use self::expiry::Lifetimes;
 
 /// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +32,7 @@ pub(super) struct Draft {
     last: Ballot,
     wall: WallTime,
     limits: StoredResultLimits,
+    lifetimes: Lifetimes,
 }
 
 /// Why a write got no outcome. The state has not changed.
@@ -58,7 +61,7 @@ impl StoredResultLimits {
 impl Draft {
     /// Begins a state that follows `state`. Its versions and its ballot come after `after`.
     pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime, limits: StoredResultLimits) -> Self {
-        Self { state, last: after, wall, limits }
+        Self { state, last: after, wall, limits, lifetimes: Lifetimes::NONE }
     }
 
     /// Deletes the value of a lease that was not renewed.
@@ -156,14 +159,14 @@ impl Draft {
     }
 
     fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
-        let next = apply(&self.state, &write.change, write.fence, Version(self.last.0 + 1), self.wall)?;
+        let next = self.next_content(&write.change, write.fence, Version(self.last.0 + 1))?;
         self.state.ledger.fence = next.fence;
         Ok(Done { number: next.number, ..self.write(next.value, next.lease) })
     }
 
     fn write(&mut self, value: Option<Value>, lease: Option<LeaseTerms>) -> Done {
         self.last.0 += 1;
-        self.state.value = value;
+        self.state.set_value(value);
         self.state.written_at = self.state.written_at.next_write(self.wall);
         self.state.ledger.lease = lease;
         self.state.ledger.version = Version(self.last.0);

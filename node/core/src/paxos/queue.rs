@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
+use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, Outcome};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, RequestId, Tenant};
 use shoal_protocol::time::Instant;
@@ -47,6 +47,8 @@ pub(super) struct KeyQueue<T> {
     only: Option<Tenant>,
     /// The latest epoch that a replica has named.
     pub(super) promised: Epoch,
+    /// The size of the value, as far as a round has seen it.
+    pub(super) value_bytes: usize,
     /// The votes that the last failed poll got, and those that it needed.
     pub(super) reach: (u8, u8),
     /// The time under which the queue stands in the proposer's timers.
@@ -100,7 +102,7 @@ struct ProposerShare {
 impl ProposerShare {
     /// Returns whether the values of this many rounds may be in flight at a time.
     const fn carries(&self, rounds_count: usize) -> bool {
-        rounds_count * self.value_bytes <= VALUES_BYTES_MAX
+        rounds_count <= 1 || rounds_count * self.value_bytes <= VALUES_BYTES_MAX
     }
 }
 
@@ -130,6 +132,7 @@ impl<T> KeyQueue<T> {
             failed_sponsor: None,
             only: None,
             promised: Epoch(0),
+            value_bytes: 0,
             reach: (0, 1),
             timer: None,
         }
@@ -171,7 +174,22 @@ impl<T> KeyQueue<T> {
             let count = self.waiting.iter().take_while(|waiter| take(waiter)).count();
             self.batch.extend(self.waiting.drain(..count));
         }
+        self.limit_batch();
         self.sponsor = self.writer().unwrap_or(self.sponsor);
+    }
+
+    /// Leaves the end of the batch to the next round, if the requests or the value are large.
+    fn limit_batch(&mut self) {
+        let (mut bytes, mut value_bytes) = (0, self.value_bytes);
+        let last = self.batch.iter().position(|waiter| {
+            value_bytes = value_bytes.max(waiter.bytes);
+            bytes += if waiter.load() > 1 { value_bytes } else { waiter.bytes };
+            bytes >= BATCH_BYTES_MAX
+        });
+        let Some(last) = last else { return };
+        for waiter in self.batch.drain(last + 1..).rev() {
+            self.waiting.push_front(waiter);
+        }
     }
 
     /// Returns the tenant of the first write of the round.
@@ -291,6 +309,10 @@ impl ProposerShares {
         has_capacity
     }
 
+    pub(super) fn bytes_of(&self, tenant: Tenant) -> usize {
+        self.bytes.of(tenant).subject
+    }
+
     pub(super) fn release(&mut self, tenant: Tenant, bytes: usize) {
         self.bytes.remove(tenant, bytes);
         self.forget_if_idle(tenant);
@@ -378,9 +400,11 @@ pub(super) const BATCH_COUNT_MAX: usize = 128;
 const PATCH_LOAD: usize = 16;
 /// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
-/// Most bytes of values in the rounds of one tenant. Others wait behind them on links and in the WAL. Guess: a few
+/// Most bytes of values in several rounds of one tenant. Others wait behind them on links and in the WAL. Guess: a few
 /// milliseconds of both.
-const VALUES_BYTES_MAX: usize = 8 * VERSIONED_BYTES_MAX;
+const VALUES_BYTES_MAX: usize = 512 << 10;
+/// Bytes that a round hashes and parses before it takes no further request. Guess: a few milliseconds.
+const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Memory of a key that waits for its permit, in bytes: its queue, and the longest names.
 const QUEUE_BYTES: usize = 2 << 10;
 /// Most memory of all requests that wait, in bytes.
@@ -388,7 +412,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::{Condition, IdempotencyKey, Stamp};
+    use shoal_protocol::conditional::{Condition, IdempotencyKey, Stamp, VERSIONED_BYTES_MAX};
     use shoal_protocol::id::{KeyspaceId, ReplicationClass};
     use shoal_protocol::object::Value;
 
@@ -442,6 +466,9 @@ mod tests {
         queue.begin_batch();
         queue.fill_batch();
         assert_eq!(queue.batch.len(), 8);
+        queue.value_bytes = VERSIONED_BYTES_MAX;
+        queue.fill_batch();
+        assert_eq!((queue.batch.len(), queue.waiting.len()), (1, 19));
     }
 
     #[test]
@@ -467,7 +494,7 @@ mod tests {
         assert!(shares.note_value(Tenant::of(1), VERSIONED_BYTES_MAX) && shares.note_value(Tenant::of(2), 100));
 
         let order: Vec<_> = std::iter::from_fn(|| shares.next_permit()).map(|(_, place)| place.keyspace.0).collect();
-        assert_eq!([1, 2].map(|tenant| order.iter().filter(|of| **of == tenant).count()), [8, 100]);
+        assert_eq!([1, 2].map(|tenant| order.iter().filter(|of| **of == tenant).count()), [1, 100]);
         assert!(!shares.note_value(Tenant::of(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
     }
 

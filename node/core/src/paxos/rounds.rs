@@ -1,7 +1,7 @@
 //! Leads the requests of one key through the phases of a Paxos round.
 //!
 //! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer still has the key's epoch. A round
-//! of reads is `Read`. If that finds no majority for one state, or a lease that has ended, it goes on with `Prepare`.
+//! of reads is `Read`. If that finds no majority for one state, or a lease or lifetime that has ended, it goes on with `Prepare`.
 //! A failed round backs off, and begins again; `queue` chooses its requests.
 //! Source: docs/design/conditional-writes.md#rounds.
 //! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long as the view stays.
@@ -17,12 +17,14 @@ use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
+use shoal_storage::rules::Rule;
 use shoal_storage::{LockLease, RowKey};
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
 use super::in_flight::VoterShare;
 use super::lease_ages::LeaseAges;
 use super::lease_timers::LeaseTimers;
+use super::ledger::expiry::has_expired;
 use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
@@ -169,6 +171,12 @@ impl<T> Proposer<T> {
             RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
                 self.prepare(at, queue, poll.newest);
             }
+            RoundPhase::Read if has_expired(&poll.newest, self.passed) => {
+                if Rule::ExpiryIsAWrite.is_broken() {
+                    return self.finish(at, queue, &Versioned { value: None, ..poll.newest });
+                }
+                self.prepare(at, queue, poll.newest);
+            }
             RoundPhase::Read => {
                 self.shares.note_value(tenant, value_bytes(&poll.newest));
                 self.finish(at, queue, &poll.newest);
@@ -219,10 +227,13 @@ impl<T> Proposer<T> {
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
         let (now, tenant) = (at.cluster.now, queue.payer());
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
+        queue.value_bytes = value_bytes(&state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
             draft.end_lease();
         }
+        let ttl_s = at.cluster.keyspaces.get(&queue.place.keyspace).and_then(|info| info.spec.ttl_s);
+        draft.begin_expiry(self.passed, ttl_s);
 
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();

@@ -7,7 +7,7 @@
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, Get, Got};
-use shoal_protocol::conditional::{Proposal, order_proposers, proposer_patience};
+use shoal_protocol::conditional::{Change, Proposal, order_proposers, proposer_patience};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
@@ -47,6 +47,7 @@ impl Proposing {
         let partition = validate::place(info, &proposal.place)?;
         if let Some(write) = &proposal.write {
             write.check()?;
+            validate::time_known(cluster, info, || has_expiry(&write.change))?;
         }
 
         // The holders of the newest layout come first, in the order that clients use.
@@ -162,4 +163,11 @@ impl Proposing {
         self.responded = true;
         Step::Respond(result)
     }
+}
+
+/// Returns whether a change names an expiry; `None` if it cannot get the keyspace's default either.
+fn has_expiry(change: &Change) -> Option<bool> {
+    let change = if let Change::Step(step) = change { step.action()?.change()? } else { change };
+    let has_lifetime = change.can_expire() || matches!(change, Change::Add { .. });
+    has_lifetime.then(|| change.value().is_some_and(|value| value.expires_at.is_some()))
 }

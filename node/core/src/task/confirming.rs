@@ -1,6 +1,6 @@
 //! Confirms the rows that a watch or the read of a backup has found in a consistent keyspace.
 //!
-//! Replicas also hold states that no majority has accepted, and perhaps never will. So scans and watches only find the keys, and
+//! Replicas also hold states that no majority has accepted, and perhaps never will. So backups and watches only find the keys, and
 //! each key is then read through its proposer. A scan lists its reads itself, in `quorum/scan/reads.rs`.
 //! These reads are served round robin like those of the client itself, and only a few are in flight at a time.
 //! Invariant: a client sees only values that a linearizable read has returned.

@@ -364,8 +364,8 @@ impl<'a> Applier<'a> {
 pub(super) fn versioned_value(record: &JsonRecord) -> Result<&shoal_client::Value, String> {
     let values = if let View::Register { values } = &record.view { &values[..] } else { &[] };
     match values {
-        [value] if value.expires_at.is_none() => Ok(value),
-        _ => Err("a consistent keyspace takes only records with one plain value that does not expire".into()),
+        [value] => Ok(value),
+        _ => Err("a consistent keyspace takes only records with one plain value".into()),
     }
 }
 

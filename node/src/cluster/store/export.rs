@@ -66,7 +66,7 @@ fn print(place: &Place, object: &Object, conflict: Conflict, out: &mut Output) -
     let wall = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1_000);
     // A hint can have the fields of a patch without the marker of their document.
     let conflict = if conflict.is_lww() { Conflict::Lww } else { conflict };
-    let view = object.view(conflict, wall);
+    let view = object.client_view(conflict, wall);
     if view != View::Absent {
         for line in record::saved_lines(&place.collection, &place.key, &view, object.document_lifetime(conflict, wall))?
         {

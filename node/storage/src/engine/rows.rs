@@ -15,6 +15,7 @@ mod census;
 mod copy;
 mod diff;
 mod dropping;
+mod due_rows;
 mod expiries;
 mod feed;
 mod files;
@@ -89,6 +90,7 @@ pub(super) struct RowsWriter {
     lap: Option<sweep::ExpiryLap>,
     /// The held lock at which the next sweep continues.
     next_lock: Option<Vec<u8>>,
+    ledger_lap: due_rows::LedgerLap,
     census: census::Census,
     /// The quarantines that the store was told of.
     reported: quarantine::Quarantines,
@@ -159,6 +161,7 @@ impl RowsWriter {
             copies: RefCell::default(),
             lap: None,
             next_lock: None,
+            ledger_lap: due_rows::LedgerLap::default(),
             census: census::Census::default(),
             reported: quarantine::Quarantines::new(),
         })

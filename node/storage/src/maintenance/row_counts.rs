@@ -19,7 +19,7 @@ pub struct RowStats {
     pub largest: Vec<SizedCollection>,
     /// When the next row is due to lose expired values, or to be removed.
     pub next_expiry: Option<WallTime>,
-    /// Whether a row is a lock that is held.
+    /// Whether a row is a lock that is held, or has an open transaction.
     pub has_locks: bool,
     pub indexes: BTreeMap<(KeyspaceId, IndexId), IndexStats>,
     /// Whether an index is being built or removed.

@@ -1,5 +1,5 @@
 //! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is purged
-//! (`gc`). They also count what is left, and list the locks that are held.
+//! (`gc`). They also count what is left, and list the rows that a proposer must read.
 //!
 //! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when the rows have changed,
 //! a value has expired or a lock is held, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
@@ -68,8 +68,31 @@ pub struct Swept {
     pub written: WriteVolume,
     /// What a compaction has written besides, into its copy.
     pub copied: WriteVolume,
-    /// Some of the locks that are held. Successive sweeps list all of them, again and again.
+    pub due: DueRows,
+}
+
+/// Some of the rows of consistent keyspaces that must change although no client asks. Only a proposer can change them.
+/// Successive sweeps list all of them, again and again.
+#[derive(Clone, Debug, Default)]
+pub struct DueRows {
+    /// Locks that are held.
     pub locks: Vec<(RowKey, LockLease)>,
+    /// Rows with an intent or an open record.
+    pub transactions: Vec<RowKey>,
+    /// Rows whose value has expired, the earliest ones of each file first.
+    pub expired: Vec<RowKey>,
+}
+
+impl DueRows {
+    pub(crate) const fn count(&self) -> usize {
+        self.locks.len() + self.transactions.len() + self.expired.len()
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.locks.extend(other.locks);
+        self.transactions.extend(other.transactions);
+        self.expired.extend(other.expired);
+    }
 }
 
 /// The lease of a lock, as one acquisition or renewal has written it.
@@ -84,10 +107,6 @@ impl LockLease {
     #[must_use]
     pub fn of(state: &Versioned) -> Option<Self> {
         state.ledger.lease.map(|terms| Self { version: state.ledger.version, lease_ms: terms.lease_ms })
-    }
-
-    pub(crate) fn in_object(object: &Object) -> Option<Self> {
-        Self::of(&Versioned::of(object)?)
     }
 }
 
@@ -121,7 +140,9 @@ impl Sweeper {
         self.is_flush_wanted = self.is_flush_wanted
             || delta.is_vacant()
             || !delta.expiring().is_empty()
-            || LockLease::in_object(delta).is_some();
+            || Versioned::of(delta).is_some_and(|Versioned { ledger, .. }| {
+                ledger.lease.is_some() || ledger.expires_at.is_some() || ledger.has_open_transaction()
+            });
     }
 
     /// Lets the next sweep begin at once.
@@ -233,17 +254,7 @@ impl Store {
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         self.sweeper.is_outdated |= swept.is_recounting || swept.row_stats.has_index_work;
         let Swept {
-            purged,
-            ended,
-            rewritten,
-            passed,
-            mut expired,
-            row_stats,
-            is_unfinished,
-            written,
-            copied,
-            locks,
-            ..
+            purged, ended, rewritten, passed, mut expired, row_stats, is_unfinished, written, copied, due, ..
         } = swept;
         if let Some(passed) = passed {
             self.sweeper.purger.passed(passed);
@@ -268,10 +279,10 @@ impl Store {
         if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
             self.ingest(expired, out);
         }
-        if !locks.is_empty() {
-            // Their releases may be in a memtable.
+        if due.count() > 0 {
+            // Their next states may be in a memtable.
             self.sweeper.is_flush_wanted = true;
-            events.push(StoreEvent::Repair(RepairEvent::Locks(locks)));
+            events.push(StoreEvent::Repair(RepairEvent::Due(Box::new(due))));
         }
         if !purged.is_empty() {
             events.push(StoreEvent::Repair(RepairEvent::Purged { partitions: purged }));

@@ -53,8 +53,9 @@ struct Arguments {
     /// Let clients write conditionally and take locks, and check that their calls are linearizable.
     #[arg(long, conflicts_with_all = ["days", "watches", "story"])]
     consistent: bool,
-    /// Let a client patch and query documents while indexes come and go. Includes `--mix`.
-    #[arg(long, conflicts_with_all = ["consistent", "watches", "story", "steps"])]
+    /// Let a client patch and query documents while indexes come and go. Includes `--mix`. With `--consistent`, it writes
+    /// them to consistent keyspaces, alone and by transactions.
+    #[arg(long, conflicts_with_all = ["watches", "story", "steps"])]
     documents: bool,
     /// Put the nodes into regions that are cut off, added, removed, wiped and lost. The seed chooses the clients, unless
     /// `--consistent`, `--days` or `--documents` does.

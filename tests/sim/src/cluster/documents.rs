@@ -4,6 +4,7 @@
 //! read whole. Then all responses are checked, because only then is the outcome of each write known.
 //! Rules: those of `ledger` for reads, those of `search` for queries, and those of `hot` for numbers and arrays with edits.
 
+mod consistent;
 mod filter;
 mod hot;
 mod ledger;
@@ -18,8 +19,8 @@ use bytes::Bytes;
 use shoal_client::session::{BoundOperation, Observed, Session};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceLayout, KeyspaceRequest, Page,
-    Scan, ScanScope, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceLayout, KeyspaceRequest,
+    KeyspaceSpec, Page, Scan, ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
@@ -38,11 +39,12 @@ use super::dice::Dice;
 use super::ending::metric;
 use super::faults::{Act, Talk};
 use super::scenario::Scenario;
+use super::stage::CONSISTENT;
 use super::world::{ClientMessage, Outcome};
 
 impl Scenario {
     /// Keeps one keyspace of each layout, adds one for hot documents, and lets replicas stay different for longer.
-    pub(super) fn hold_documents(&mut self, dice: &mut Dice) {
+    pub(super) fn hold_documents(&mut self, dice: &mut Dice, is_consistent: bool) {
         self.limits = Limits::default();
         self.skew_ms = self.skew_ms.min(SKEW_MS_MAX.unsigned_abs());
         self.keyspaces.truncate(2);
@@ -50,7 +52,11 @@ impl Scenario {
         for (_, spec) in &mut self.keyspaces {
             let quorum = spec.quorum();
             let conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
-            spec.kind = KeyspaceKind::Merging { conflict, quorum, ttl_s: None, ttl_max_s: None };
+            spec.kind = KeyspaceKind::Merging { conflict, quorum, ttl_max_s: None };
+            spec.ttl_s = None;
+        }
+        for (_, spec) in self.keyspaces.iter_mut().take(if is_consistent { 2 } else { 0 }) {
+            *spec = KeyspaceSpec { layout: spec.layout, ..CONSISTENT };
         }
 
         // Disks are lost, and nodes join, when there are documents and indexes.
@@ -124,10 +130,11 @@ impl Sim {
     fn draw_document(&mut self, index: usize) -> Document {
         let (collection, dice) = (COLLECTIONS[index % COLLECTIONS.len()], &mut self.world.dice);
         let space = &self.history.spaces[usize::from(collection.is_empty())];
+        let form = dice.pick(&[Form::Plain, Form::Register, Form::Register, Form::Counter, Form::Set]);
         Document {
             place: Place { keyspace: space.id, collection: collection.into(), key: index.to_string().into() },
             spec: space.spec,
-            form: dice.pick(&[Form::Plain, Form::Register, Form::Register, Form::Counter, Form::Set]),
+            form: if space.spec.kind.has_versions() { Form::Plain } else { form },
             writes_max: dice.pick(&[3, 60, 60, 60, 60]),
             writes: Vec::new(),
         }
@@ -160,6 +167,8 @@ enum Awaited {
     /// A read of this document, which a write follows.
     Read(usize),
     Write(Unsettled),
+    /// A write to a consistent keyspace: the indexes of its document and of its entry in the ledger.
+    Decision(usize, usize),
     /// A read of a hot document. Writes follow all but the last.
     HotRead {
         index: usize,
@@ -202,7 +211,7 @@ impl Application<'_> {
             6..=9 => self.change_index(),
             10..=25 => self.repeat(),
             // After an unknown outcome of such a write, its document cannot be judged.
-            26..=58 if index % 5 == 0 => self.write_without_session(index),
+            26..=58 if index % 5 == 0 && !document.spec.kind.has_versions() => self.write_without_session(index),
             26..=33 => self.write(index, &Observed::default(), 0),
             34..=67 => {
                 let get = Get { place: document.place.clone(), r: None, min_ctx: None, level: None };
@@ -360,6 +369,7 @@ impl Application<'_> {
         let time = sent_at..=world.now;
         match (awaited, response) {
             (Awaited::Write(unsettled), response) => self.on_written(unsettled, response),
+            (Awaited::Decision(index, write), response) => self.on_decided(index, write, response),
             (Awaited::HotRead { index, is_last }, response) => self.on_hot_read(index, is_last, response),
             (Awaited::HotWrite(index, bound), response) => self.on_hot_written(index, bound, response),
             (Awaited::Read(index), Some(Ok(ClientResponse::Got(got)))) => {
@@ -447,7 +457,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// Time for a page of a whole keyspace that must succeed. The slowest simulated store needs 2 s for its 256 lookups alone.
 const WIDE_DEADLINE: Duration = Duration::from_secs(10);
 /// The final errors that a correct application can get for its data.
-const REFUSALS: [&str; 4] = ["session_expired", "not_found", "counter_changed", "superseded"];
+const REFUSALS: [&str; 5] = ["conflict", "session_expired", "not_found", "counter_changed", "superseded"];
 /// Time in which a cluster without faults builds its indexes.
 const BUILD_S_MAX: usize = 120;
 /// Limit on the attempts of a query when the faults have ended.

@@ -243,6 +243,8 @@ impl Model {
     }
 
     fn feed(&mut self, node: usize, input: ProposerInput<u64>) {
+        let wall = client_clock(self.now, self.nodes[node].skew_ms).wall;
+        self.nodes[node].proposer.set_passed(Some(wall));
         let around = ClusterView {
             now: client_clock(self.now, self.nodes[node].skew_ms),
             clock_ahead_ms: 0,

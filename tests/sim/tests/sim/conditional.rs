@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::conditional::{Ballot, Change, VoteRequest};
+use shoal_protocol::conditional::{Ballot, Change, Condition, VERSIONED_BYTES_MAX, VoteRequest};
 use shoal_protocol::id::{KeyspaceId, RefillCount};
 use shoal_protocol::object::{Object, Value, Versioned};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
@@ -106,15 +106,52 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     assert!(stage.decide(0, core, 0, INCREMENT).is_err(), "also after a restart of node 0");
 }
 
+#[test]
+fn a_value_expires_for_all_readers_but_not_by_one_fast_clock() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT.with_ttl(Some(20)));
+    let shown_count = |stage: &mut Stage, node| {
+        (0..6).filter(|key| !stage.read_through(node, core, *key).unwrap().has_only_ledger()).count()
+    };
+    for key in 0..6 {
+        stage.decide(0, core, key, INCREMENT).unwrap().unwrap();
+    }
+
+    stage.act(Act::SetClock(1, Duration::from_secs(3_600)));
+    stage.pause(10);
+    assert_eq!(shown_count(&mut stage, 0), 6);
+    stage.pause(11);
+    assert_eq!(shown_count(&mut stage, 2), 0);
+}
+
+#[test]
+fn values_of_any_size_expire_unasked_although_their_proposer_is_lost() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT.with_ttl(Some(10)));
+    for key in 0..6 {
+        let value = Value::json("1".repeat(if key == 0 { VERSIONED_BYTES_MAX } else { 1 }));
+        stage.decide(0, core, key, Change::Put { value, condition: Condition::Absent }).unwrap().unwrap();
+    }
+    assert!(stored_state(&mut stage, core, 0).value.is_some());
+
+    stage.act(Act::Lose(2));
+    stage.pause(30);
+    assert!((0..6).all(|key| stored_state(&mut stage, core, key).value.is_none()));
+}
+
 fn acquire(seconds: u32) -> Change {
     Change::Acquire { value: Value::json("1"), lease_ms: 1_000 * seconds }
 }
 
-/// Returns whether node 0 stores a lease for a key. This takes a second, and no proposer learns of it.
 fn stores_lease(stage: &mut Stage, core: KeyspaceId, key: u32) -> bool {
+    stored_state(stage, core, key).ledger.lease.is_some()
+}
+
+/// Returns what node 0 stores for a key. This takes a second, and no proposer learns of it.
+fn stored_state(stage: &mut Stage, core: KeyspaceId, key: u32) -> Versioned {
     let read = ReplicaRequest::Vote { place: Stage::place(core, key), request: VoteRequest::Read { have: Ballot(0) } };
     let PeerResponse::Voted(voted) = stage.request_as(1, 0, PeerRequest::Replica(read)) else { panic!("no vote") };
-    Versioned::of(&Object::decode(&voted.vote.object.unwrap()).unwrap()).unwrap().ledger.lease.is_some()
+    Versioned::of(&Object::decode(&voted.vote.object.unwrap()).unwrap()).unwrap()
 }
 
 #[test]

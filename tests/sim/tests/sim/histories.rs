@@ -84,6 +84,12 @@ fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
 }
 
 #[test]
+fn queries_keep_their_promises_in_consistent_keyspaces() {
+    let options = Options { documents: true, consistent: true, ..MIX };
+    cover(0..20, [1, 2, 8], options, &["consistent documents written", "rows that had to be found"]);
+}
+
+#[test]
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
     cover(0..20, [1, 1, 4], options, &["indexed pages after a purge", "purged reads equal to the model"]);

@@ -11,7 +11,7 @@ const MINUTE: Option<Duration> = Some(Duration::from_secs(60));
 /// Seconds in which a change is flushed and swept.
 const SWEPT: u64 = 10;
 const EXPIRING: KeyspaceSpec = KeyspaceSpec {
-    kind: KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_s: None, ttl_max_s: Some(120) },
+    kind: KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_max_s: Some(120) },
     ..USUAL
 };
 /// Seconds after its last write in which a row of `EXPIRING` ends: `ttl_max`, a minute for the clocks, and a slot.

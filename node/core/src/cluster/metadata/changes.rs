@@ -365,7 +365,7 @@ fn set(
     let info = state.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })?;
     let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum()), change.ttl_s.unwrap_or(info.spec.ttl_s()));
     let Some(spec) = info.spec.changed(quorum, ttl_s) else {
-        let reason = "a consistent keyspace has neither `quorum` nor `ttl`; use a lease for a value that must expire";
+        let reason = "a consistent keyspace always needs a majority of its replicas, so `quorum` cannot be set";
         return Err(RequestError::BadRequest { reason: reason.into() });
     };
     check(&info.name, &KeyspaceSpec { level: change.level.unwrap_or(spec.level), ..spec })?;

@@ -2,6 +2,7 @@
 
 mod costs;
 mod rows;
+mod votes;
 
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
 use shoal_protocol::conditional::Ballot;

@@ -19,6 +19,7 @@ impl WorkerRun<'_> {
     pub(in crate::node) fn run_proposer(&mut self, cx: &mut StepContext<'_>, input: ProposerInput<Requester>) {
         let Some(view) = self.node.cluster.view(self.node.config.node, cx.now) else { return };
         let mut effects = Vec::new();
+        self.state.proposer.set_passed(self.node.cluster.passed(cx.now.instant));
         self.state.proposer.handle(view, input, &mut effects);
         cx.work.extend(effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))));
     }
@@ -70,9 +71,7 @@ mod tests {
 
     use shoal_protocol::address::Place;
     use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
-    use shoal_protocol::conditional::{
-        Change, Condition, ConditionalWrite, IdempotencyKey, Outcome, Stamp, VERSIONED_BYTES_MAX,
-    };
+    use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Outcome, Stamp};
     use shoal_protocol::error::RequestError;
     use shoal_protocol::id::KeyspaceId;
     use shoal_protocol::object::Value;
@@ -98,7 +97,7 @@ mod tests {
         let core = rig.consistent_keyspace();
         let delete = |condition| Change::Delete { condition };
 
-        let value = Value::json("1".repeat(VERSIONED_BYTES_MAX));
+        let value = Value::json("1".repeat(64 << 10));
         let put = || Change::Put { value: value.clone(), condition: Condition::Always };
         rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
         for _ in 0..300 {

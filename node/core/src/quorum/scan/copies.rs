@@ -3,11 +3,10 @@
 //! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal.
 //! An entry of an index decides nothing.
 //! Invariants: conditions are checked on the merged object, or on a copy that a quorum has. In a consistent keyspace,
-//! only a read adds a row to the result.
+//! a read decides unless a majority has voted for that copy.
 
 use bytes::Bytes;
 use shoal_protocol::client::Got;
-use shoal_protocol::conditional::Standing;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, FoundRow, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary};
@@ -97,20 +96,25 @@ impl Examiner<'_, '_> {
             _ => return Verdict::Read(None),
         };
 
+        if self.selection.has_votes() {
+            return self.votes(&copies.position, object, is_same || Rule::ScansNeedVotes.is_broken());
+        }
         let wall = self.cx.cluster.now.wall;
         let is_match = |copy: &Bytes| matches!(self.object(&copies.position, copy, wall), Verdict::Match(..));
         if Rule::OneFieldAtReplicas.is_broken() && !copies.contents().filter_map(Content::object).any(is_match) {
             return Verdict::Filtered;
         }
-        let verdict = self.object(&copies.position, &object, wall);
+        self.object(&copies.position, &object, wall)
+    }
 
-        // A state that no majority has accepted can hide one that matches.
-        let is_accepted =
-            || is_same && Object::context_in(&object).is_ok_and(|context| Standing::of(&context).is_vote());
-        if self.selection.has_votes() && (matches!(verdict, Verdict::Match(..)) || !is_accepted()) {
-            return Verdict::Read(self.selection.pinned.is_some().then_some(object));
+    /// Examines the newest state that the replicas of a consistent key have shown. Unless all have the same, it may never be decided.
+    fn votes(&mut self, position: &Position, object: Bytes, is_same: bool) -> Verdict {
+        let filter = row_filter(self.selection, self.cx.cluster.now.wall);
+        let is_pinned = self.selection.pinned.is_some();
+        match filter.check_vote(&object, &mut self.work.weight) {
+            Some(checked) if is_same && (checked.is_err() || !is_pinned) => self.verdict(position, checked),
+            Some(_) | None => Verdict::Read(is_pinned.then_some(object)),
         }
-        verdict
     }
 
     /// Examines a row as a read has shown it.
@@ -151,9 +155,12 @@ impl Examiner<'_, '_> {
 
     /// Checks all conditions.
     fn object(&mut self, named_at: &Position, object: &Bytes, wall: WallTime) -> Verdict {
-        let Selection { info, scan, query, .. } = self.selection;
-        let filter = RowFilter { query, values: scan.values, conflict: info.spec.conflict(), wall };
-        match filter.check(object, &mut self.work.weight) {
+        let checked = row_filter(self.selection, wall).check(object, &mut self.work.weight);
+        self.verdict(named_at, checked)
+    }
+
+    fn verdict(&self, named_at: &Position, checked: Result<RowMatch, Mismatch>) -> Verdict {
+        match checked {
             Ok(found) => self.locate(named_at, found),
             Err(Mismatch::Deleted) => Verdict::Deleted,
             Err(Mismatch::Filtered) => Verdict::Filtered,
@@ -199,6 +206,11 @@ impl Examiner<'_, '_> {
         }
         merged.encode()
     }
+}
+
+const fn row_filter(selection: &Selection, wall: WallTime) -> RowFilter<'_> {
+    let Selection { info, scan, query, .. } = selection;
+    RowFilter { query, values: scan.values, conflict: info.spec.conflict(), wall }
 }
 
 impl RowCopies {

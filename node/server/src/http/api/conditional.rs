@@ -186,14 +186,16 @@ impl AddressedObject {
         change: RequestedChange,
         terms: Terms,
     ) -> Result<DoneDocument, Problem> {
-        if writing.w.is_some() || writing.quorum.is_some() || writing.expiry(caller.now())?.is_some() {
-            return Err(Problem::request(
-                "a consistent keyspace takes neither `w`, `quorum`, `expires_in` nor `expires_at`",
-            ));
+        if writing.w.is_some() || writing.quorum.is_some() {
+            return Err(Problem::request("a consistent keyspace takes neither `w` nor `quorum`"));
         }
 
         let block_rest = if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
-        let change = change.conditional(terms.condition)?;
+        let (mut change, expiry) = (change.conditional(terms.condition)?, writing.expiry(caller.now())?);
+        if expiry.is_some() && !change.can_expire() {
+            return Err(Problem::request("in a consistent keyspace, only put, document and patch take an expiry"));
+        }
+        change.expire_by_default(expiry);
         let is_acquire = matches!(change, Change::Acquire { .. });
         let own = || {
             Ok::<_, Problem>(IdempotencyKey {

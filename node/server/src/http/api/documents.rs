@@ -44,14 +44,17 @@ pub(super) async fn patch(caller: HttpCaller, uri: Uri, headers: HeaderMap, body
     target.write(&caller, &writing, sent_write(&target, &headers, change)?).await
 }
 
-/// Gives the values of a write the `lifetime` of a row, unless they have an expiry.
-pub(super) fn keep_lifetime(json: &RawValue, mut operation: Operation) -> Result<Operation, Problem> {
+/// Reads the member `lifetime` of a write.
+pub(super) fn read_lifetime(json: &RawValue) -> Result<Lifetime, Problem> {
     if json.get().len() > LIFETIME_BYTES_MAX {
         return Err(Problem::request("lifetime: too many fields; send only those that are written"));
     }
-    let lifetime: Lifetime =
-        serde_json::from_str(json.get()).map_err(|error| Problem::request(format!("lifetime: {error}")))?;
-    lifetime.keep_in(&mut operation);
+    serde_json::from_str(json.get()).map_err(|error| Problem::request(format!("lifetime: {error}")))
+}
+
+/// Gives the values of a write the `lifetime` of a row, unless they have an expiry.
+pub(super) fn keep_lifetime(json: &RawValue, mut operation: Operation) -> Result<Operation, Problem> {
+    read_lifetime(json)?.keep_in(&mut operation);
     for value in operation.values() {
         record::expiry(value.expires_at.map(|at| at.0)).map_err(Problem::request)?;
     }

@@ -10,7 +10,7 @@ use shoal_protocol::address::{KeyspaceName, decode_part};
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row, Scan, ScanScope,
 };
-use shoal_protocol::object::{Object, Skim, View};
+use shoal_protocol::object::{Object, Skim, Versioned, View};
 use shoal_protocol::time::WallTime;
 
 use super::accept::prefers_events;
@@ -164,33 +164,50 @@ pub(super) fn record_of(
     now: WallTime,
     row: &Row,
 ) -> Result<Option<String>, Problem> {
+    if spec.kind.has_versions() && !row.object.is_empty() {
+        return versioned_record(representation, row);
+    }
     let skim = (!row.object.is_empty()).then(|| Skim::of(&row.object, spec.conflict(), now));
     let skim = skim.transpose().map_err(Problem::damaged)?;
     if skim.as_ref().is_some_and(Skim::is_absent) {
         return Ok(None);
     }
 
-    let versioning = if skim.is_some() && spec.kind.has_versions() {
-        Versioning::of(&Object::decode_shared(&row.object).map_err(Problem::damaged)?)
-    } else {
-        Versioning::default()
-    };
     let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
     let mut text = Vec::with_capacity(row_bytes(row) + MEMBERS_BYTES);
     let written = match (representation, skim) {
-        (Representation::Document, Some(skim)) => serde_json::to_writer(
-            &mut text,
-            &DocumentRow::of_skim(collection, key, skim, context).versioned(versioning),
-        ),
+        (Representation::Document, Some(skim)) => {
+            serde_json::to_writer(&mut text, &DocumentRow::of_skim(collection, key, skim, context))
+        }
         // A key alone has the same JSON in both representations.
         (Representation::Document | Representation::Record, skim) => {
             let (lifetime, view) = skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
             let record = Whole::new(collection, key, &view, context).expiring(&view, lifetime);
-            serde_json::to_writer(&mut text, &record.versioned(versioning))
+            serde_json::to_writer(&mut text, &record)
         }
     };
     written.map_err(Problem::damaged)?;
     String::from_utf8(text).map(Some).map_err(Problem::damaged)
+}
+
+/// Does the same for a row of a consistent keyspace, whose ledger has the version and the expiry.
+fn versioned_record(representation: Representation, row: &Row) -> Result<Option<String>, Problem> {
+    let object = Object::decode_shared(&row.object).map_err(Problem::damaged)?;
+    let state = Versioned::of(&object).ok_or_else(Problem::senseless)?;
+    let Some(value) = state.expiring_value() else { return Ok(None) };
+
+    let (view, versioning) =
+        (View::Register { values: vec![value] }, Versioning::new(state.version(), state.ledger.lease));
+    let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
+    let text = match representation {
+        Representation::Document => serde_json::to_string(
+            &DocumentRow::new(collection, key, &view, context).expiring(&view, None).versioned(versioning),
+        ),
+        Representation::Record => serde_json::to_string(
+            &Whole::new(collection, key, &view, context).expiring(&view, None).versioned(versioning),
+        ),
+    };
+    text.map(Some).map_err(Problem::damaged)
 }
 
 /// Rows of a page, if the request sets no limit.

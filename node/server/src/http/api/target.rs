@@ -17,7 +17,7 @@ use shoal_protocol::time::WallTime;
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
-use super::documents::{DocumentWrite, keep_lifetime};
+use super::documents::{DocumentWrite, keep_lifetime, read_lifetime};
 use super::parameters::{QuorumParameter, ReadParameters, Representation, WriteParameters};
 use super::sessions::WriteNumber;
 use super::{HttpCaller, Problem, context, keyspaces};
@@ -91,7 +91,7 @@ impl AddressedObject {
         let (shown, now, representation) = (Some(context::text(&context)), caller.now(), reading.r#as);
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
-            let (view, versioning) = (object.view(conflict, now), Versioning::of(&object));
+            let (view, versioning) = (object.client_view(conflict, now), Versioning::of(&object));
             let Place { collection, key, .. } = &place;
             let record = if view == View::Absent {
                 Err(Problem::not_found(weak))
@@ -158,12 +158,15 @@ impl AddressedObject {
             return written.map(MadeWrite::Merged);
         }
 
-        if numbered.is_some() || kept.is_some() || matches!(seen, SeenContext::This(_)) {
+        if numbered.is_some() || matches!(seen, SeenContext::This(_)) {
             return Err(Problem::request(
-                "a consistent keyspace takes a version and an idempotency key, not a context or a session, and has no lifetimes",
+                "a consistent keyspace takes a version and an idempotency key, not a context or a session",
             ));
         }
-        self.decide(caller, writing, change, terms).await.map(MadeWrite::Decided)
+        let kept = kept.as_deref().map(read_lifetime).transpose()?.and_then(|lifetime| lifetime.expires_at);
+        let kept = kept.filter(|_| writing.expires_in.is_none()).map(|at| at.0);
+        let writing = WriteParameters { expires_at: writing.expires_at.or(kept), ..*writing };
+        self.decide(caller, &writing, change, terms).await.map(MadeWrite::Decided)
     }
 
     /// Checks that the values of a write can live until `expiry`. A failed read does not turn the write away.

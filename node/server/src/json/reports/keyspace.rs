@@ -147,10 +147,10 @@ impl TryFrom<SettingsMembers> for KeyspaceSettings {
         };
         let SettingsMembers { layout, quorum, ttl: ttl_s, ttl_max: ttl_max_s, no_dictionary, .. } = settings;
         let kind = match (settings.consistent, settings.conflict) {
-            (false, Some(conflict)) => KeyspaceKind::Merging { conflict, quorum, ttl_s, ttl_max_s },
+            (false, Some(conflict)) => KeyspaceKind::Merging { conflict, quorum, ttl_max_s },
             (false, None) => return Err("set either `conflict` or `consistent`"),
-            (true, None) if (quorum, ttl_s, ttl_max_s) == (QuorumMode::Strict, None, None) => KeyspaceKind::Consistent,
-            (true, _) => return Err("`consistent` cannot be used with `conflict`, `quorum`, `ttl` or `ttl_max`"),
+            (true, None) if (quorum, ttl_max_s) == (QuorumMode::Strict, None) => KeyspaceKind::Consistent,
+            (true, _) => return Err("`consistent` cannot be used with `conflict`, `quorum` or `ttl_max`"),
         };
 
         let class = ReplicationClass::new(settings.n, size(settings.r), size(settings.w));
@@ -159,7 +159,7 @@ impl TryFrom<SettingsMembers> for KeyspaceSettings {
         if is_confined && !is_placed {
             return Err("`confined` needs `regions`");
         }
-        let spec = KeyspaceSpec { class, layout, kind, no_dictionary, level };
+        let spec = KeyspaceSpec { class, layout, kind, no_dictionary, ttl_s, level };
         Ok(Self { spec, area: is_placed.then_some(Area { name, regions, is_confined }) })
     }
 }
@@ -172,10 +172,9 @@ mod tests {
     fn settings_name_one_kind_and_only_what_it_allows() {
         let read = |members: &str| serde_json::from_str::<KeyspaceSettings>(&format!("{{{members}}}")).ok();
         assert_eq!(read(r#""consistent":true"#).unwrap().spec.kind, KeyspaceKind::Consistent);
+        assert_eq!(read(r#""consistent":true,"ttl":1"#).unwrap().spec.ttl_s, Some(1));
         assert_eq!([r#""consistent":false"#, r#""conflict":"refuse""#].map(read), [None, None]);
-        for other in
-            [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl":1"#, r#""ttl_max":1"#, r#""confined":true"#]
-        {
+        for other in [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl_max":1"#, r#""confined":true"#] {
             assert_eq!(read(&format!(r#""consistent":true,{other}"#)), None);
         }
     }

@@ -1,19 +1,19 @@
 //! Expiries: the rows that a sweep must look at, in the order in which they are due.
 //!
 //! Shape: time (8, big-endian, ms since 1970), row key -> nothing. An entry needs no checksum, because it only
-//! says where to look: the row itself says what has expired. Locks that are held come last, under the time `HELD`.
+//! says where to look: the row itself says what has expired. Locks and open transactions come last, under the time `HELD`.
 //! Before them are the rows that tombstone GC will change: `PURGE` (8), partition (5), day (2), the rest of the row key.
+//! Before those are the values of consistent keyspaces, under their expiry plus `LEDGERS`.
 //! Invariant: every readable row that is due at some time has an entry for that time. Other entries are stale, and
 //! are removed when they are due.
 
 use shoal_protocol::id::Partition;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::time::{Day, WallTime};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
-use crate::maintenance::sweeping::LockLease;
 use crate::rules::Rule;
 
 use super::flush::RowTables;
@@ -51,7 +51,18 @@ impl Due {
 /// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
 pub(super) fn due_at(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Option<WallTime> {
     let due = emptied_at(object, row_bytes).into_iter().chain(ends_at).min();
-    due.map(|at| at.min(WallTime(PURGE.0 - 1))).or_else(|| LockLease::in_object(object).map(|_| HELD))
+    due.map(|at| at.min(WallTime(LEDGERS.0 - 1))).or_else(|| ledger_due_at(&Versioned::of(object)?))
+}
+
+/// Returns the time of the entry for a key of a consistent keyspace.
+pub(super) fn ledger_due_at(Versioned { ledger, .. }: &Versioned) -> Option<WallTime> {
+    let is_held = ledger.lease.is_some() || ledger.has_open_transaction();
+    if is_held { Some(HELD) } else { ledger.expires_at.map(of_ledger) }
+}
+
+/// Returns the time of the entries for consistent values with this expiry.
+pub(super) fn of_ledger(expires_at: WallTime) -> WallTime {
+    WallTime(LEDGERS.0.saturating_add(expires_at.0).min(PURGE.0 - 1))
 }
 
 /// Returns when a row loses expired values: when an eighth of it has expired, but an hour after its first value at
@@ -123,9 +134,11 @@ pub(super) fn decode(entry: &[u8]) -> (WallTime, Option<RowKey>) {
     }
 }
 
+/// The first time of consistent values. They lie apart, because they stay due until a proposer has deleted them.
+pub(super) const LEDGERS: WallTime = WallTime(1 << 63);
 /// The time of the entries that have a day. It never comes, because no wall clock may move the horizon.
 pub(super) const PURGE: WallTime = WallTime(HELD.0 - 1);
-/// The time of a lock that is held. It never comes, because no wall clock may end a lease.
+/// The time of a held lock or an open transaction. It never comes, because no wall clock may end them.
 pub(super) const HELD: WallTime = WallTime(u64::MAX);
 /// Longest time that an expired value keeps its bytes because it is a small part of its object.
 const DELAY_MS_MAX: u64 = 3_600_000;

@@ -1,6 +1,6 @@
 //! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of the rows of dropped
 //! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
-//! in a chunk, builds or removes a chunk of the indexes, and lists a chunk of the held locks.
+//! in a chunk, builds or removes a chunk of the indexes, and lists a chunk of the `due_rows`.
 //!
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep that reports unfinished work has made progress.
@@ -18,7 +18,7 @@ use crate::hint::{HintGroup, is_hint_partition};
 use crate::index::entry::{self, entries_of};
 use crate::key::{Extent, RowKey, decode_partition, encode_partition, successor};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
-use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
+use crate::maintenance::sweeping::{Sweep, Swept};
 use crate::row::{Row, SealedKind};
 use crate::rowset::{CommittedChunk, IngestRow};
 
@@ -106,11 +106,12 @@ impl RowsWriter {
         self.check_next_dictionary()?;
         if let Some(by) = work.expired_by {
             self.collect_expired(work, by, &mut swept)?;
+            self.list_expired(by, &mut swept)?;
         }
         let smaller = work.pass.as_ref().map_or(Ok(Vec::new()), |pass| self.collect_purged(pass, &mut swept))?;
         self.shrink(work, &smaller, &mut swept)?;
         if survey.row_stats.has_locks {
-            self.collect_locks(&mut swept)?;
+            self.list_held(&mut swept)?;
         }
         swept.expired.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         if swept.written.chunks > 0 {
@@ -198,7 +199,7 @@ impl RowsWriter {
         for (searches_count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
-            if at > by || at >= expiries::PURGE {
+            if at > by || at >= expiries::LEDGERS {
                 break;
             }
             if searches_count >= self.bounds.rows_max || bytes >= self.bounds.bytes_max {
@@ -244,35 +245,6 @@ impl RowsWriter {
         self.remove_stale(&stale, swept)
     }
 
-    /// Adds the next chunk of the held locks to `swept`. After the last chunk, the next sweep begins with the first.
-    fn collect_locks(&mut self, swept: &mut Swept) -> Result<(), StoreFailure> {
-        let snapshot = self.reader().snapshot();
-        let next = self.next_lock.take().unwrap_or_else(|| expiries::HELD.0.to_be_bytes().to_vec());
-
-        let (mut stale, mut bytes) = (Vec::new(), 0);
-        for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
-            let entry = entry.map_err(failed)?.0.value().to_vec();
-            let count = swept.locks.len() + stale.len();
-            if count >= LOCKS_COUNT_MAX || bytes >= self.bounds.bytes_max {
-                self.next_lock = Some(entry);
-                break;
-            }
-
-            let key = expiries::decode(&entry).1;
-            let value =
-                key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
-            let value = value.as_ref().map_or(&[][..], AccessGuard::value);
-            let read = key.as_ref().map_or(Ok(None), |key| snapshot.objects.read(key, value))?;
-            bytes += read.as_ref().map_or(0, |(row, _)| row.size.plain);
-            let object = read.and_then(|(_, object)| Object::decode(&object).ok());
-            match key.zip(object.as_ref().and_then(LockLease::in_object)) {
-                Some(lock) => swept.locks.push(lock),
-                None => stale.push(entry),
-            }
-        }
-        self.remove_stale(&stale, swept)
-    }
-
     pub(super) fn remove_stale(&mut self, stale: &[Vec<u8>], swept: &mut Swept) -> Result<(), StoreFailure> {
         if stale.is_empty() {
             return Ok(());
@@ -300,8 +272,8 @@ impl Snapshot {
         })?;
         survey.index_tasks = self.survey_indexes(&work.indexes, &indexed, &mut survey.row_stats)?;
         let first = self.expiries.first().map_err(failed)?;
-        survey.row_stats.next_expiry =
-            first.map(|(entry, _)| expiries::decode(entry.value()).0).filter(|at| *at < expiries::PURGE);
+        let first = first.map(|(entry, _)| expiries::decode(entry.value()).0).filter(|at| *at < expiries::LEDGERS);
+        survey.row_stats.next_expiry = first.into_iter().chain(self.first_ledger_expiry()?).min();
         let last = self.expiries.last().map_err(failed)?;
         survey.row_stats.has_locks = last.is_some_and(|(entry, _)| expiries::decode(entry.value()).0 == expiries::HELD);
         Ok(survey)
@@ -352,5 +324,3 @@ fn prefixes_of(
 
 /// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.
 const FREED_KEYS_MIN: usize = 16;
-/// Most locks that one sweep lists. Guess: a few milliseconds of reading.
-const LOCKS_COUNT_MAX: usize = 512;

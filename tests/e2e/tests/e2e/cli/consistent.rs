@@ -14,6 +14,26 @@ fn version(dev: &Dev, address: &str) -> String {
 }
 
 #[test]
+fn a_lifetime_outlasts_changes_and_an_export() {
+    let dev = Dev::start();
+    let expiry = |address: &str| {
+        let record: Value = serde_json::from_str(&dev.run(&["get", "--json", address]).ok()).unwrap();
+        record["values"][0]["expires_at"].as_u64()
+    };
+    dev.run(&["keyspace", "create", "holds", "--consistent", "--ttl", "3600"]).ok();
+    dev.run(&["put", "holds/seats/1", "{}"]).ok();
+    dev.run(&["put", "holds/seats/2", "{}", "--expires-in", "86400"]).ok();
+    let [usual, long] = ["holds/seats/1", "holds/seats/2"].map(|address| expiry(address).unwrap());
+    assert!(long > usual + 3_600_000);
+
+    dev.run(&["patch", "holds/seats/2", r#"{"a":1}"#]).ok();
+    dev.run(&["put", "holds/seats/2", "2", "--keep-expiry"]).ok();
+    let records = dev.place.write("holds.jsonl", &dev.run(&["export", "holds"]).ok());
+    dev.run(&["import", "core", &records]).ok();
+    assert_eq!(expiry("core/seats/2"), Some(long));
+}
+
+#[test]
 fn names_are_unique_and_stock_stays_above_its_bound() {
     let dev = Dev::start();
     dev.run(&["put", "core/names/ada", "1", "--if-absent"]).ok();

@@ -30,6 +30,9 @@ pub(super) struct Unsettled {
 impl Application<'_> {
     /// Binds a random write. `settled` was settled when the read of `observed` began.
     pub(super) fn write(&mut self, index: usize, observed: &Observed, settled: Edits) {
+        if self.documents[index].spec.kind.has_versions() {
+            return self.propose(index);
+        }
         let (world, document) = (&mut self.sim.world, &mut self.documents[index]);
         let is_blind = observed.contexts.is_empty();
         let now = client_clock(world.now, 0);
@@ -117,7 +120,7 @@ impl Application<'_> {
 
 impl Document {
     /// Draws the next write; `None` if the document takes none now.
-    fn draw(&self, dice: &mut Dice, now: Instant, is_absent: bool) -> Option<Edit> {
+    pub(super) fn draw(&self, dice: &mut Dice, now: Instant, is_absent: bool) -> Option<Edit> {
         let left = self.writes_max - self.writes.len();
         let is_busy = self.select(|write| write.settled_at.is_none()).count_ones() >= UNSETTLED_MAX;
         if left == 0 || is_busy || self.select(|write| write.binding.is_none()) != 0 {

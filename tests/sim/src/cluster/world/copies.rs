@@ -273,8 +273,7 @@ mod tests {
     #[test]
     fn a_missing_copy_is_seen_in_each_kind_of_keyspace_until_the_key_may_go() {
         let mut stage = Stage::new(3);
-        let kind =
-            KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_s: None, ttl_max_s: Some(60) };
+        let kind = KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_max_s: Some(60) };
         let usual = stage.create_as("usual", USUAL);
         let consistent = stage.create_as("consistent", CONSISTENT);
         let expiring = stage.create_as("expiring", KeyspaceSpec { kind, ..USUAL });

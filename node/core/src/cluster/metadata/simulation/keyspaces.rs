@@ -335,8 +335,8 @@ fn an_invalid_keyspace_is_refused_at_once() {
     for (conflict, ttl_s, ttl_max_s) in
         [(Conflict::Siblings, Some(0), None), (Conflict::Siblings, None, Some(5)), (Conflict::Lww, Some(6), Some(5))]
     {
-        let kind = KeyspaceKind::Merging { conflict, quorum: QuorumMode::Strict, ttl_s, ttl_max_s };
-        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, kind);
+        let kind = KeyspaceKind::Merging { conflict, quorum: QuorumMode::Strict, ttl_max_s };
+        let spec = KeyspaceSpec::new(KeyspaceLayout::Key, kind).with_ttl(ttl_s);
         assert_eq!(refused(KeyspaceCommand::Create { name: name("app"), spec, area: None }), "bad_request");
     }
     assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");

@@ -34,12 +34,13 @@ impl RowsFiles {
         for index in 0..self.files.len() {
             let end = self.files[index].writer.run.end;
             let has_worked = swept.written.chunks > 0 || !swept.expired.is_empty() || swept.is_unfinished;
-            if has_worked || end <= self.lap.next {
+            let is_full = swept.due.count() >= self.files[index].writer.bounds.rows_max;
+            if has_worked || is_full || end <= self.lap.next {
                 row_stats.add(&self.change(index, |writer| writer.row_stats(work))?);
                 continue;
             }
-            let Swept { locks, passed, .. } = std::mem::replace(&mut swept, self.sweep_file(index, work, throttle)?);
-            swept.locks.extend(locks);
+            let Swept { due, passed, .. } = std::mem::replace(&mut swept, self.sweep_file(index, work, throttle)?);
+            swept.due.add(due);
             swept.passed = swept.passed.or(passed);
             row_stats.add(&swept.row_stats);
             self.lap = FilesLap { next: end, is_unfinished: self.lap.is_unfinished || swept.is_unfinished };

@@ -254,8 +254,34 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
 
         world.writer.bounds.bytes_max = 1;
         for row in (0..held_count).map(row_key).collect::<BTreeSet<_>>() {
-            let locks = world.writer.sweep(&work, &mut |_| ()).unwrap().locks;
+            let locks = world.writer.sweep(&work, &mut |_| ()).unwrap().due.locks;
             assert!(matches!(&locks[..], [(key, _)] if *key == row), "{locks:?}");
         }
+    }
+}
+
+#[test]
+fn sweeps_list_expired_consistent_values_once_in_a_lap_and_leave_them_alone() {
+    use shoal_protocol::conditional::Ballot;
+    use shoal_protocol::object::Versioned;
+
+    let (mut world, mut frozen) = (World::new(), Memtable::default());
+    for (row, at) in [1_000, 1_001, 1_002, 9_000].into_iter().enumerate() {
+        let mut state = Versioned { ballot: Ballot(10_001), ..Versioned::default() };
+        state.ledger.expires_at = Some(WallTime(at));
+        state.value = Some(shoal_protocol::object::Value::json("1"));
+        let (object, lsn) = (&state.object(), world.next_lsn());
+        frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
+    }
+    let flush = world.frozen(frozen);
+    world.flush(flush);
+
+    world.writer.bounds.rows_max = 2;
+    for (by, rows) in [(999, 0..0), (2_000, 0..2), (2_001, 2..3), (2_002, 0..0), (3_000, 0..2)] {
+        let work = Sweep { expired_by: Some(WallTime(by)), ..world.idle_sweep() };
+        let swept = world.writer.sweep(&work, &mut |_| ()).unwrap();
+        assert_eq!(swept.due.expired, rows.map(row_key).collect::<Vec<_>>(), "at {by}");
+        assert_eq!(swept.row_stats.next_expiry, Some(WallTime(1_000)));
+        assert!(swept.expired.is_empty() && !swept.is_unfinished);
     }
 }

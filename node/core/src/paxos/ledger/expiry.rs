@@ -1,0 +1,121 @@
+//! The lifetimes of values in a consistent keyspace: the keyspace's default, and the delete at their end.
+//!
+//! Source: docs/design/conditional-writes.md#expiry.
+//! Invariant: a value disappears only by a write with a version of its own, so proposers with different clocks agree.
+
+use shoal_protocol::conditional::{Change, Unmet, Version};
+use shoal_protocol::object::Versioned;
+use shoal_protocol::time::WallTime;
+use shoal_storage::rules::Rule;
+
+use super::Draft;
+use crate::paxos::apply::{NextContent, apply};
+
+/// The times by which a round treats lifetimes.
+pub(super) struct Lifetimes {
+    /// See `Proposer::set_passed`.
+    passed: Option<WallTime>,
+    /// The expiry of a new value that has none.
+    default_end: Option<WallTime>,
+}
+
+impl Lifetimes {
+    pub(super) const NONE: Self = Self { passed: None, default_end: None };
+}
+
+impl Draft {
+    /// Sets the time that has passed and the keyspace's default lifetime, and deletes the value if it has expired.
+    pub(in crate::paxos) fn begin_expiry(&mut self, passed: Option<WallTime>, ttl_s: Option<u32>) {
+        let default_end = ttl_s.map(|ttl_s| WallTime(self.wall.0.saturating_add(1_000 * u64::from(ttl_s))));
+        self.lifetimes = Lifetimes { passed, default_end };
+        self.expire();
+    }
+
+    /// Deletes the value if it has expired. That takes one ballot.
+    pub(super) fn expire(&mut self) {
+        if has_expired(&self.state, self.lifetimes.passed) {
+            self.write(None, None);
+        }
+    }
+
+    /// Returns the result of `apply`. A put gets the default lifetime, and so does a patch or an addition that creates the key.
+    pub(super) fn next_content(
+        &self,
+        change: &Change,
+        fence: Option<Version>,
+        version: Version,
+    ) -> Result<NextContent, Unmet> {
+        let mut next = apply(&self.state, change, fence, version, self.wall)?;
+        let creates = self.state.value.is_none() && matches!(change, Change::Patch { .. } | Change::Add { .. });
+        if let Some(value) = next.value.as_mut().filter(|_| creates || matches!(change, Change::Put { .. })) {
+            value.expires_at = value.expires_at.or(self.lifetimes.default_end);
+        }
+        Ok(next)
+    }
+}
+
+/// Returns whether the value must be deleted now. Under an intent it stays, because a transaction relies on it.
+pub(in crate::paxos) fn has_expired(state: &Versioned, passed: Option<WallTime>) -> bool {
+    state.ledger.expires_at.zip(passed).is_some_and(|(end, passed)| end <= passed)
+        && (state.ledger.intent.is_none() || Rule::ExpiryWaitsForIntents.is_broken())
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::conditional::{Ballot, Condition, ConditionalWrite, IdempotencyKey, Stamp};
+    use shoal_protocol::object::Value;
+
+    use super::*;
+    use crate::paxos::StoredResultLimits;
+
+    const ADD: Change = Change::Add { by: 1, least: None, most: None };
+
+    fn until(end: Option<u64>) -> Value {
+        Value { expires_at: end.map(WallTime), ..Value::json("1") }
+    }
+
+    fn put(end: Option<u64>) -> Change {
+        Change::Put { value: until(end), condition: Condition::Always }
+    }
+
+    fn patch(end: Option<u64>) -> Change {
+        Change::Patch { patch: until(end), filter: None, condition: Condition::Always }
+    }
+
+    fn write(stamp: u64, change: Change) -> ConditionalWrite {
+        ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(stamp) } }
+    }
+
+    fn after(ttl_s: Option<u32>, changes: Vec<Change>) -> Draft {
+        let mut draft = Draft::new(Versioned::default(), Ballot(10_000), WallTime(0), StoredResultLimits::default());
+        draft.begin_expiry(None, ttl_s);
+        for (stamp, change) in (1..).zip(changes) {
+            draft.apply(&write(stamp, change)).unwrap().unwrap();
+        }
+        draft
+    }
+
+    #[test]
+    fn a_put_or_a_new_key_begins_a_lifetime_and_other_writes_keep_it() {
+        let end = |ttl_s, changes| after(ttl_s, changes).state.ledger.expires_at.map(|at| at.0);
+        let refence = Change::Refence { wrong: Version(0) };
+        assert_eq!(end(Some(2), vec![put(Some(5)), ADD, patch(None), refence]), Some(5));
+        assert_eq!(end(None, vec![put(Some(5)), patch(Some(7))]), Some(7));
+        assert_eq!(end(None, vec![put(Some(5)), put(None)]), None);
+        for changes in [vec![put(Some(5)), put(None)], vec![patch(None)], vec![ADD]] {
+            assert_eq!(end(Some(2), changes), Some(2_000));
+        }
+        assert_eq!(end(Some(2), vec![Change::Acquire { value: until(None), lease_ms: 100 }]), None);
+    }
+
+    #[test]
+    fn an_expiry_takes_a_version_and_a_repeated_put_does_not_undo_it() {
+        let mut draft = after(None, vec![put(Some(5))]);
+        draft.begin_expiry(Some(WallTime(4)), None);
+        assert_eq!(draft.state.version(), Some(Version(10_001)));
+
+        draft.begin_expiry(Some(WallTime(5)), None);
+        assert_eq!(draft.apply(&write(1, put(Some(9)))).unwrap().unwrap().version, Version(10_001));
+        assert_eq!((draft.state.value, draft.state.ledger.version), (None, Version(10_002)));
+    }
+}
