@@ -164,14 +164,14 @@ impl Sim {
         if options.days {
             scenario.shorten_days(&mut dice);
         }
-        if options.consistent {
+        if options.consistent && !options.documents {
             scenario.make_consistent();
             if options.mix {
                 scenario.unmount_two(&mut dice);
             }
         }
         if options.documents {
-            scenario.hold_documents(&mut dice);
+            scenario.hold_documents(&mut dice, options.consistent);
         }
         if options.transactions {
             scenario = Scenario::of_transactions(seed, &mut dice, options);
