@@ -127,7 +127,8 @@ impl Watching {
                 }
             }
             (Stage::Listing { cursor, .. }, ClientResponse::Got(got)) => {
-                if !Object::decode(&got.object).ok()?.is_tombstone_in(self.place.keyspace) {
+                let object = Object::decode(&got.object).ok()?;
+                if !object.is_tombstone_in(self.place.keyspace) && !object.has_only_ledger() {
                     let Place { collection, key, .. } = self.place.clone();
                     let row = Row { collection, key, object: got.object, context: Some(got.context) };
                     events.push(WatchEvent::Changed(row));

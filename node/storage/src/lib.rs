@@ -83,7 +83,7 @@ pub use lww::LwwKeyspaces;
 pub use maintenance::cuts::{TreeRead, TreeResult, TreeTask};
 pub use maintenance::dropped_keyspaces::DroppedKeyspaces;
 pub use maintenance::dropping::{DropId, DropRows};
-pub use maintenance::gc::{Pass, Passed};
+pub use maintenance::gc::{Pass, Passed, hasty_purge_day};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats, SizedCollection};
 pub use maintenance::scrubbing::{RangeRepair, RangeRepairTask, RangesRepaired, ScrubRequest};
 pub use maintenance::sweeping::{LockLease, Sweep, Swept};

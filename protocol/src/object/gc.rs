@@ -53,6 +53,9 @@ impl Object {
     /// Returns what `purge` makes of this object's row. A key that only one actor has written stays as it is.
     #[must_use]
     pub fn purged(mut self, horizon: Day) -> Purged {
+        if let Some(end) = self.deleted_key_end() {
+            return if end <= horizon { Purged::Gone } else { Purged::Unchanged };
+        }
         let weight = self.weight();
         self.purge(horizon);
         if self.body.is_empty() && self.gone.is_empty() && self.context.after(horizon).is_empty() {
@@ -68,6 +71,9 @@ impl Object {
     /// value that one actor has written. The day is exact for plain values and tombstones, and can be early for counters.
     #[must_use]
     pub fn purge_day(&self) -> Option<Day> {
+        if let Some(end) = self.deleted_key_end() {
+            return Some(end);
+        }
         // Dropping one range of the context is not worth a write.
         let (mut first, mut second) = (NEVER, NEVER);
         for day in self.context.ranges().map(|(actor, ..)| actor.last_day()) {
@@ -94,7 +100,7 @@ impl Object {
     /// Returns whether nothing is left of this object at `horizon`.
     #[must_use]
     pub fn is_gone_at(&self, keyspace: KeyspaceId, horizon: Day) -> bool {
-        if let Some(end) = self.fragment_end(keyspace) {
+        if let Some(end) = self.fragment_end(keyspace).or_else(|| self.deleted_key_end()) {
             return !horizon.is_none() && end <= horizon;
         }
         let has_ended = || self.context.actors().all(|actor| actor.has_ended_by(horizon));

@@ -5,7 +5,9 @@
 //! second actor those up to the promised epoch. So a merge keeps the state of the greater ballot and the greater promise, and
 //! storage, repair and transfers treat these rows like all others.
 //! Source: docs/design/conditional-writes.md#rows.
-//! Invariant: the two actors never end, so these rows are never purged.
+//! Invariant: the two actors never end, so tombstone GC never changes such a row. It only removes a whole one (`purge`).
+
+mod purge;
 
 use serde::{Deserialize, Serialize};
 
@@ -172,6 +174,15 @@ impl Object {
     pub fn has_only_ledger(&self) -> bool {
         self.body.register.len() == 1 && self.body.register.iter().all(|(dot, _)| is_ledger(dot))
     }
+
+    /// Returns whether two states of a consistent key are from the same write, or both from none.
+    #[must_use]
+    pub fn has_same_write(&self, other: &Self) -> bool {
+        // The dates tell most writes apart, and need no decoding.
+        let written_at = |object: &Self| object.body.register.iter().next().map_or(Hlc(0), |(_, entry)| entry.hlc);
+        let version = |object: &Self| Versioned::of(object).map(|state| state.version());
+        written_at(self) == written_at(other) && version(self) == version(other)
+    }
 }
 
 /// Returns whether a register value is the ledger of a versioned key.
@@ -196,7 +207,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::object::{Conflict, Purged, View, merge};
+    use crate::object::{Conflict, View, merge};
 
     fn state(ballot: u64) -> Versioned {
         let value = (!ballot.is_multiple_of(3)).then(|| Value::json(ballot.to_string()));
@@ -229,11 +240,9 @@ mod tests {
     }
 
     #[test]
-    fn neither_sweeps_nor_tombstone_gc_take_a_ledger_or_a_promise() {
+    fn sweeps_do_not_take_a_ledger_or_a_promise() {
         for object in [state(10_001).object(), state(10_002).object(), Epoch(3).promise()] {
             assert_eq!(object.expiring(), []);
-            assert_eq!(object.purge_day(), None);
-            assert_eq!(object.purged(Day::LAST), Purged::Unchanged);
         }
     }
 

@@ -101,7 +101,7 @@ impl RoundExchanges {
                 exchanges.left.entry(peer).or_default().insert(partition);
             }
         }
-        if Rule::SettlesByAntiEntropy.is_broken() {
+        if Rule::SettlesByAntiEntropy.is_broken() || Rule::EveryHolderSettles.is_broken() {
             exchanges.left.clear();
         }
         exchanges

@@ -155,7 +155,9 @@ impl Node {
                 | PeerRequest::Repair(RepairRequest::Roots { .. } | RepairRequest::Page(_))
         );
         let is_late = moves_rows && gc::is_closed_to(&self.cluster.metadata, self.config.node, from);
-        call.horizon == self.cluster.metadata.calendar().horizon && !self.tombstone_gc.is_outdated() && !is_late
+        let is_same =
+            call.horizon == self.cluster.metadata.calendar().horizon || Rule::CopiesHaveOneHorizon.is_broken();
+        is_same && !self.tombstone_gc.is_outdated() && !is_late
     }
 
     /// Responds to a peer without asking a replica.

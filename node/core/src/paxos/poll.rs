@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use shoal_protocol::conditional::{Epoch, Standing, Voted};
+use shoal_protocol::conditional::{Ballot, Epoch, Stamp, Standing, Version, Voted};
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, ViewId};
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::sorted::SortedMap;
-use shoal_protocol::time::Instant;
+use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::{Violation, ensure};
 use shoal_storage::rules::Rule;
 
@@ -114,6 +114,20 @@ impl Poll {
             RoundPhase::Prepare(_) | RoundPhase::Accept => self.reach(cluster),
         };
         count >= needed
+    }
+
+    /// Completes a poll that is won: if a majority has no state, the key may have been purged.
+    pub(super) fn with_floor(mut self, horizon: Day) -> Self {
+        if self.newest.ballot == Ballot(0) && self.phase != RoundPhase::Peek {
+            self.newest = Versioned::missing(horizon);
+            let ledger = &mut self.newest.ledger;
+            if Rule::MissingRowsRefuseOldStamps.is_broken() {
+                (ledger.dropped, ledger.records_dropped) = (Stamp(0), Stamp(0));
+            } else if Rule::PurgedKeysShowTheFloor.is_broken() {
+                ledger.version = Version(0);
+            }
+        }
+        self
     }
 
     /// Returns whether too few replicas are left for a majority.

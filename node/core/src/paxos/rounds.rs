@@ -17,6 +17,7 @@ use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
+use shoal_storage::rules::Rule;
 use shoal_storage::{LockLease, RowKey};
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
@@ -68,8 +69,11 @@ impl<T> Proposer<T> {
             queue.release_permit(&mut self.shares);
         } else if !queue.has_writes() {
             self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
-        } else if let Some((view, state)) = self.remembered.epochs.remove(&queue.place) {
-            if view == at.cluster.view && has_ballots_left(state.ballot) {
+        } else if let Some((view, state)) = self.remembered.epochs.remove(&queue.place)
+            // Under a new horizon, the delete that has followed the kept state may be purged.
+            && (view == at.cluster.view || Rule::CachesEndWithTheHorizon.is_broken())
+        {
+            if state.ballot.epoch() >= Epoch::floor(at.cluster.calendar.today) && has_ballots_left(state.ballot) {
                 self.propose(at, queue, state.ballot, state);
             } else {
                 self.prepare(at, queue, state);
@@ -89,7 +93,7 @@ impl<T> Proposer<T> {
     ) {
         let Some(poll) = &mut queue.poll else { return };
         poll.waiting.remove(&from);
-        if poll.view != at.cluster.view {
+        if poll.view != at.cluster.view && !Rule::PollsHaveOneHorizon.is_broken() {
             return self.retry(at, queue, VIEW_RETRY);
         }
 
@@ -146,7 +150,7 @@ impl<T> Proposer<T> {
     fn advance(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let cluster = at.cluster;
         if let Some(poll) = queue.poll.take_if(|poll| poll.is_won(cluster)) {
-            return self.won(at, queue, poll);
+            return self.won(at, queue, poll.with_floor(cluster.calendar.horizon));
         }
 
         self.send_request(at, queue, false);
@@ -208,10 +212,11 @@ impl<T> Proposer<T> {
     fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         self.metrics.prepares += 1;
         self.remembered.epochs.remove(&queue.place);
-        queue.promised = match queue.promised.max(newest.ballot.epoch()) {
+        let free = match queue.promised.max(newest.ballot.epoch()) {
             Epoch(0) => Epoch::first(at.cluster.now.wall),
             latest => latest.next(),
         };
+        queue.promised = free.max(Epoch::floor(at.cluster.calendar.today));
         self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
     }
 

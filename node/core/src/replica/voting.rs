@@ -5,9 +5,10 @@
 //! Invariant: a vote leaves only when the object that it describes is synced.
 
 use bytes::Bytes;
-use shoal_protocol::conditional::{Standing, Vote, VoteRequest};
+use shoal_protocol::conditional::{Epoch, Standing, Vote, VoteRequest};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::Refusal;
+use shoal_protocol::time::Calendar;
 use shoal_storage::rules::Rule;
 use shoal_storage::{DiskSpace, RowKey};
 
@@ -15,18 +16,25 @@ use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 
 /// Returns the vote of a replica whose object has the canonical bytes `held`, and the delta that it must store first.
+/// Each key counts as having promised the floor of the last day that is over, so that tombstone GC can settle all below it.
 ///
 /// # Errors
 /// `Malformed`: one of the objects does not decode.
-pub fn vote(held: &Bytes, request: &VoteRequest) -> Result<(Vote, Option<(Object, Bytes)>), Refusal> {
+pub fn vote(
+    held: &Bytes,
+    request: &VoteRequest,
+    calendar: Calendar,
+) -> Result<(Vote, Option<(Object, Bytes)>), Refusal> {
     let before = Standing::of(&Object::context_in(held).map_err(|_| Refusal::Malformed)?);
     let shown = |have| (before.accepted > have).then(|| held.clone());
-    let refusal = (Vote { is_granted: false, standing: before, object: None }, None);
+    let floor = if Rule::ClosedDaysTakeNoVotes.is_broken() { Epoch(0) } else { Epoch::floor(calendar.closed()) };
+    let promised = before.promised.max(floor);
+    let refusal = (Vote { is_granted: false, standing: Standing { promised, ..before }, object: None }, None);
 
     Ok(match request {
         VoteRequest::Read { have } => (Vote { is_granted: true, standing: before, object: shown(*have) }, None),
         VoteRequest::Prepare { epoch, have } => {
-            if *epoch < before.promised || *epoch == before.promised && !Rule::EpochsAreUnique.is_broken() {
+            if *epoch < promised || *epoch == promised && !Rule::EpochsAreUnique.is_broken() {
                 return Ok(refusal);
             }
 
@@ -37,7 +45,7 @@ pub fn vote(held: &Bytes, request: &VoteRequest) -> Result<(Vote, Option<(Object
         VoteRequest::Accept { object: bytes } => {
             let object = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
             let standing = Standing::of(object.context());
-            let is_outdated = standing.accepted.epoch() < before.promised && !Rule::PromisesAreKept.is_broken();
+            let is_outdated = standing.accepted.epoch() < promised && !Rule::PromisesAreKept.is_broken();
             if is_outdated || standing.accepted < before.accepted {
                 return Ok(refusal);
             }
@@ -56,14 +64,16 @@ impl<T: Clone> Replica<T> {
     ) -> Result<(), Unserved> {
         let free_space = self.store.free_space();
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let (held, lsn) = (visible.bytes(), visible.lsn());
-        let (vote, delta) = vote(&held, request)?;
+        let (held, held_lsn) = (visible.bytes(), visible.lsn());
+        let (vote, delta) = vote(&held, request, self.calendar)?;
 
         let voted = |lsn| ReplicaEffect::Voted { to: cx.from, partition: cx.partition, lsn, vote };
         let Some((delta, bytes)) = delta else {
-            self.leave_at(lsn, voted(lsn), cx.out);
+            self.leave_at(held_lsn, voted(held_lsn), cx.out);
             return Ok(());
         };
+
+        let is_hidden = matches!(request, VoteRequest::Prepare { .. }) || visible.object().has_same_write(&delta);
 
         // A nearly full disk still lets existing keys be read, deleted and renewed.
         let is_new = Object::context_in(&held).is_ok_and(|context| context.is_empty());
@@ -84,6 +94,9 @@ impl<T: Clone> Replica<T> {
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
+        if is_hidden {
+            self.store.hide_from_watches(key, held_lsn, lsn);
+        }
         self.leave_with_backpressure(cx.now, lsn, voted(lsn), cx.out);
         Ok(())
     }

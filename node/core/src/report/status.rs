@@ -189,7 +189,8 @@ impl<T: Copy> ReportView<'_, T> {
         if let Some(days) = self.health.calendar_ahead_days {
             warnings.push(format!(
                 "the calendar of tombstone GC is {days} days ahead of the clocks: check them; if they are right, \
-                 tombstones are purged as usual, and only the dates in this status are wrong"
+                 tombstones are purged as usual, but the dates in this status are wrong, and writes of new \
+                 consistent keys take a second attempt"
             ));
         }
         warnings

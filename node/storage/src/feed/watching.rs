@@ -7,7 +7,7 @@
 //! A scope is still followed for a while after an idle watch has ended, so that its renewal needs no read either.
 //! An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
 //! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
-//! and `through`.
+//! and `through`, except `hidden` ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Lsn, Partition, Tenant};
 
+use super::hidden::HiddenChanges;
 use crate::Store;
 use crate::effect::{FeedContent, FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
 use crate::key::RowKey;
@@ -71,6 +72,7 @@ pub(crate) struct FeedWatches {
     ready: BTreeMap<Option<Tenant>, ReadyWatches>,
     last_tenant: Option<Tenant>,
     reading: BTreeMap<FeedId, WatchId>,
+    pub(crate) hidden: HiddenChanges,
 }
 
 /// The watches of one keyspace, collection or key.
@@ -135,7 +137,11 @@ impl FeedWatches {
 
     /// Notes that the oldest ingestion is in the feed.
     pub(crate) fn ingested(&mut self) {
-        self.ingesting.pop_front();
+        if let Some(rows) = self.ingesting.pop_front() {
+            for row in rows.iter() {
+                self.hidden.reveal(&row.key);
+            }
+        }
         self.due.extend(self.held_back.drain(..));
     }
 
@@ -256,7 +262,8 @@ impl FeedWatches {
         let watch = self.by_id.get_mut(&id)?;
         let is_gap = page.floor > watch.through;
         let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
-        let keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
+        let mut keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
+        self.hidden.filter(&watch.scope, watch.through, &mut keys);
         let neighbours = self.by_scope.get_mut(&watch.scope)?;
         let joined = watch.joined.max(neighbours.joined);
         if is_gap || !keys.is_empty() || (!watch.waits && page.finished && joined <= page.next) {

@@ -9,12 +9,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_protocol::conditional::Standing;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::time::Day;
 
 use crate::Store;
 use crate::effect::StoreEffect;
+use crate::rules::Rule;
 
 /// A pass, and how far it has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +60,20 @@ impl Purger {
     }
 }
 
+/// Returns the horizon from which a row is removed only because a test has broken a rule; `None` while all rules hold.
+#[must_use]
+pub fn hasty_purge_day(object: &Object) -> Option<Day> {
+    if Rule::RemoversEnd.is_broken() && object.is_vacant() {
+        Some(Day::NONE)
+    } else if Rule::PromisesKeepTheirRow.is_broken() && object.has_only_ledger() {
+        Versioned::of(object)?.object().purge_day()
+    } else if Rule::StampsKeepTheirRow.is_broken() && object.has_only_ledger() && object.purge_day().is_some() {
+        Standing::of(object.context()).promised.promise().purge_day()
+    } else {
+        None
+    }
+}
+
 impl Store {
     /// Ends a running pass, and writes everything that the store holds now to the rows; see `is_past_barrier`.
     pub fn set_barrier(&mut self, out: &mut Vec<StoreEffect>) {
@@ -77,6 +94,7 @@ impl Store {
         self.set_barrier(out);
         self.sweeper.purger.pass = Some(Pass { horizon, partitions, from: Vec::new() });
         self.sweeper.hurry();
+        self.watches.hidden.purged_through = Some(self.feed_end());
     }
 
     /// Returns the horizon of the last pass, once that is finished.

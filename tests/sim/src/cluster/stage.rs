@@ -21,7 +21,7 @@ use shoal_protocol::healing::{GcReport, RateOverride};
 use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::index::{IndexRequest, IndexSpec};
 use shoal_protocol::object::{Conflict, Object, Operation};
-use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse};
 use shoal_protocol::quota::{QuotaInfo, QuotaRequest};
 use shoal_protocol::time::{Instant, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
@@ -259,9 +259,16 @@ impl Stage {
         change: Change,
     ) -> Result<conditional::Outcome, RequestError> {
         let idempotency_key = IdempotencyKey { slot: self.0.world.dice.number(), stamp: Stamp::of(self.0.now().wall) };
-        let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
-        let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
-        let response = self.response_to(node, &ClientRequest::Data(DataRequest::Propose(proposal)))?;
+        let mut propose = |idempotency_key| {
+            let write = Some(Box::new(ConditionalWrite { change: change.clone(), fence: None, idempotency_key }));
+            let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
+            self.response_to(node, &ClientRequest::Data(DataRequest::Propose(proposal)))
+        };
+        // Short days move the floor of stamps ahead of the clock.
+        let response = match propose(idempotency_key) {
+            Err(RequestError::IdempotencyKeyRefused { idempotency_key }) => propose(idempotency_key),
+            result => result,
+        }?;
         let ClientResponse::Decided(outcome) = response else { panic!("{response:?} to a conditional write") };
         Ok(outcome)
     }
@@ -271,6 +278,12 @@ impl Stage {
         let probe = self.0.world.probe_as(self.id(from), to, request);
         self.pause(1);
         self.0.world.probed(probe).expect("the node responds")
+    }
+
+    /// Delivers a call of another node, as if it had been in flight until now.
+    pub fn deliver_late(&mut self, from: usize, to: usize, call: PeerCall) {
+        self.0.world.probe_with(self.id(from), to, call);
+        self.pause(1);
     }
 
     /// Returns the place of the key with this number.

@@ -4,6 +4,8 @@
 //! restart, and one node at a time loses its rows and pulls them from the others. Keys keep few stored results.
 //! Invariant: one seed gives one history.
 
+pub mod purges;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -35,6 +37,7 @@ struct Model {
     now: Instant,
     agenda: Agenda<Event>,
     rings: Rings,
+    calendar: Calendar,
     nodes: Vec<ModelNode>,
     callers: Callers,
     limits: StoredResultLimits,
@@ -111,6 +114,7 @@ impl Model {
             now: Instant(0),
             agenda: Agenda::new(),
             rings,
+            calendar: Calendar::default(),
             nodes,
             callers,
             limits,
@@ -207,7 +211,7 @@ impl Model {
             return PeerResponse::Refused(Refusal::NotSynced);
         }
         let held = self.nodes[node].rows.get(place).cloned().unwrap_or_default();
-        let (vote, delta) = vote(&held.encode(), request).expect("proposers send canonical objects");
+        let (vote, delta) = vote(&held.encode(), request, self.calendar).expect("proposers send canonical objects");
 
         if let Some((delta, _)) = delta {
             self.merge(node, place.clone(), &delta);
@@ -249,10 +253,10 @@ impl Model {
             clocks_differ: false,
             clock_dispute_ms: None,
             clock_step_ms: None,
-            calendar: Calendar::default(),
+            calendar: self.calendar,
             me: id(node),
             rings: &self.rings,
-            view: ViewId(0),
+            view: ViewId(self.calendar.horizon.0.into()),
             alive: &(0..NODES_COUNT).map(id).collect(),
             suspects: &BTreeSet::new(),
             far: &BTreeMap::new(),

@@ -106,6 +106,29 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     assert!(stage.decide(0, core, 0, INCREMENT).is_err(), "also after a restart of node 0");
 }
 
+#[test]
+fn a_watch_reports_no_refused_write_but_the_write_before_one() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT);
+    stage.decide(0, core, 0, INCREMENT).unwrap().unwrap();
+    let refuse = |stage: &mut Stage, key| {
+        stage.decide(0, core, key, Change::Add { by: -9, least: Some(0), most: None }).unwrap().unwrap_err();
+    };
+
+    // Key 0 has a value, and key 1 has no row.
+    for key in 0..2 {
+        stage.pause(1);
+        let cursor = stage.watch(core, key, None).cursor;
+        refuse(&mut stage, key);
+        let changes = stage.watch(core, key, cursor);
+        assert_eq!(changes.rows, []);
+
+        stage.decide(0, core, key, INCREMENT).unwrap().unwrap();
+        refuse(&mut stage, key);
+        assert_eq!(stage.watch(core, key, changes.cursor).rows.len(), 1);
+    }
+}
+
 fn acquire(seconds: u32) -> Change {
     Change::Acquire { value: Value::json("1"), lease_ms: 1_000 * seconds }
 }

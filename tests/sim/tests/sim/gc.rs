@@ -3,6 +3,7 @@
 //! More histories: `cargo run -p shoal-sim --bin model -- 0 --count 1000000`, and the same with
 //! `--bin sim -- 0 --count 1000 --days`.
 
+mod consistent;
 mod outdated;
 mod splits;
 mod year;
@@ -11,13 +12,12 @@ use std::ops::Range;
 
 use shoal_core::gc::GcConfig;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
-use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::healing::AwaitedMember;
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::{Act, Talk};
-use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
+use shoal_sim::cluster::stage::{Stage, USUAL};
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::days::model;
 use shoal_storage::rules::Rule;
@@ -78,22 +78,6 @@ fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
     }
     tier::coverage(|| assert!(floors_count > 0, "nothing was purged"));
     tier::coverage(|| assert!(numbered_count > 0, "no numbered write was acknowledged"));
-}
-
-#[test]
-fn a_deleted_key_of_a_consistent_keyspace_keeps_its_tombstone_and_its_version() {
-    let (mut stage, core) = cluster(3, CONSISTENT);
-    let add = Change::Add { by: 1, least: None, most: None };
-    for key in 0..2 {
-        stage.decide(0, core, key, add.clone()).unwrap().unwrap();
-    }
-    let deleted = stage.decide(0, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
-
-    stage.purge(SESSION_DAYS);
-    assert_eq!((stage.sum("tombstones"), stage.sum("live_rows")), (3, 3));
-    let [again, kept] = [0, 1].map(|key| stage.decide(1, core, key, add.clone()).unwrap().unwrap());
-    assert!(again.version > deleted.version);
-    assert_eq!((again.number, kept.number), (Some(1), Some(2)));
 }
 
 #[test]

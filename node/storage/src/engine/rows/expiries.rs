@@ -13,8 +13,8 @@ use shoal_protocol::time::{Day, WallTime};
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
+use crate::maintenance::gc::hasty_purge_day;
 use crate::maintenance::sweeping::LockLease;
-use crate::rules::Rule;
 
 use super::flush::RowTables;
 use super::objects::ReadPairs;
@@ -32,8 +32,7 @@ pub(super) struct Due {
 
 impl Due {
     pub(super) fn of(key: &RowKey, object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Self {
-        let day =
-            if Rule::RemoversEnd.is_broken() && object.is_vacant() { Some(Day::NONE) } else { object.purge_day() };
+        let day = hasty_purge_day(object).or_else(|| object.purge_day());
         let day = day.into_iter().chain(object.fragment_end(key.keyspace())).min();
         // The rows of an expiring keyspace end by a rule of their own.
         Self { at: due_at(object, row_bytes, ends_at), day: day.filter(|_| ends_at.is_none()) }

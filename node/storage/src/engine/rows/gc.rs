@@ -12,10 +12,9 @@ use shoal_protocol::time::Day;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::RowKey;
-use crate::maintenance::gc::{Pass, Passed};
+use crate::maintenance::gc::{Pass, Passed, hasty_purge_day};
 use crate::maintenance::sweeping::Swept;
 use crate::rowset::IngestRow;
-use crate::rules::Rule;
 
 use super::RowsWriter;
 use super::ahead::named_rows;
@@ -95,7 +94,7 @@ impl Findings {
             return Ok(fits);
         }
 
-        let is_hasty = Rule::RemoversEnd.is_broken() && object.is_vacant();
+        let is_hasty = hasty_purge_day(&object).is_some_and(|day| day <= horizon);
         let has_ended = object.fragment_end(key.keyspace()).is_some_and(|end| end <= horizon);
         match if is_hasty || has_ended { Purged::Gone } else { object.purged(horizon) } {
             Purged::Unchanged => {}

@@ -29,11 +29,15 @@ impl World {
 
     /// Sends any request to a node, in the name of another one.
     pub fn probe_as(&mut self, from: NodeId, node: usize, body: PeerRequest) -> RequestId {
+        let view = self.hosts[node].process.as_ref().map(|process| process.node.hello().view);
+        self.probe_with(from, node, PeerCall::new(Duration::from_secs(10), view, body))
+    }
+
+    /// Does the same as `probe_as`, under any view and horizon.
+    pub fn probe_with(&mut self, from: NodeId, node: usize, call: PeerCall) -> RequestId {
         self.probes_count += 1;
         let request = RequestId(self.probes_count);
-        if let Some(process) = &self.hosts[node].process {
-            let view = Some(process.node.hello().view);
-            let call = PeerCall::new(Duration::from_secs(10), view, body);
+        if self.hosts[node].process.is_some() {
             self.feed(node, Input::PeerCall { link: PROBE, from, request, call });
         }
         request
