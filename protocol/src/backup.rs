@@ -1,8 +1,10 @@
 //! Requests of backups: positions in the change feeds of a partition, the keys that have changed since, and pinned reads.
 //!
 //! Shape: a backup notes a position for each replica, and then reads from all of these replicas. The next backup reads
-//! only the keys that their feeds have named since. No node keeps state between two requests.
+//! only the keys that their feeds have named since. It ends when no transaction has prepared a key after its positions.
 //! Source: docs/design/backups.md.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,9 @@ use crate::peer::StoreGeneration;
 pub enum BackupRequest {
     /// Return a page of the keys that have changed. Response: `ChangedKeys`.
     Changes(ListChanges),
+    /// Check that a read quorum has stored no intent of a transaction after these positions. Response: `ChangedKeys`, without
+    /// keys; `next` is empty if the check fails.
+    CheckIntents(ListChanges),
     /// Scan, and read all pinned replicas in addition to a quorum. Response: `Page`, which is not complete without them.
     Scan {
         /// The page to read.
@@ -43,7 +48,7 @@ impl BackupRequest {
     /// `BadRequest`.
     pub fn check_replicas_count(&self) -> Result<(), RequestError> {
         let count = match self {
-            Self::Changes(list) => list.after.as_ref().map_or(0, Vec::len),
+            Self::Changes(list) | Self::CheckIntents(list) => list.after.as_ref().map_or(0, Vec::len),
             Self::Scan { pinned, .. } | Self::Get { pinned, .. } => pinned.len(),
         };
         if count > REPLICAS_COUNT_MAX {
@@ -57,7 +62,7 @@ impl BackupRequest {
     #[must_use]
     pub const fn keyspace(&self) -> KeyspaceId {
         match self {
-            Self::Changes(list) => list.keyspace,
+            Self::Changes(list) | Self::CheckIntents(list) => list.keyspace,
             Self::Scan { scan, .. } => scan.keyspace,
             Self::Get { place, .. } => place.keyspace,
         }
@@ -107,8 +112,36 @@ pub struct PeerChanges {
     pub partition: Partition,
     /// The keys of other keyspaces are passed over.
     pub keyspace: KeyspaceId,
-    /// `None` asks only for the lsn up to which all changes are synced and in the feed.
-    pub after: Option<Lsn>,
+    /// What to return.
+    pub query: FeedQuery,
+}
+
+impl PeerChanges {
+    /// Returns whether the replica reads a page. Otherwise it responds from memory, without keys.
+    #[must_use]
+    pub const fn reads_keys(&self) -> bool {
+        matches!(self.query, FeedQuery::KeysAfter(_))
+    }
+}
+
+/// What a backup asks of a change feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FeedQuery {
+    /// The lsn up to which all changes are synced and in the feed.
+    Position,
+    /// A page of the keys after this lsn.
+    KeysAfter(Lsn),
+    /// This lsn again, unless a later change may have an intent.
+    NoIntentAfter(Lsn),
+}
+
+/// Begins or ends a pause of new transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PauseCommand {
+    /// Let them wait for `PAUSE_MAX`. A running pause is not extended.
+    Pause,
+    /// End the pause early.
+    Resume,
 }
 
 /// A replica's response to `PeerChanges`.
@@ -122,6 +155,10 @@ pub struct FeedKeys {
     pub finished: bool,
 }
 
+/// The longest pause of transactions. It is below the default timeout of clients.
+pub const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// After a pause, a keyspace cannot be paused for this many times its length.
+pub const PAUSE_COOLDOWN_FACTOR: u32 = 3;
 /// Bytes of the keys after which a page of a feed ends.
 pub const FEED_KEYS_BYTES: usize = 128 << 10;
 /// Many more replicas than a partition has in all active layouts.

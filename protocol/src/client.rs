@@ -256,6 +256,9 @@ pub enum ClientResponse {
     /// The time of a backup is stored.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     BackupRecorded,
+    /// Transactions are paused or resumed on this node, and the others were told.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    PauseSent,
     /// One report on the other regions for each known member, in id order.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Regions(Vec<crate::region::RegionView>),

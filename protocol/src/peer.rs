@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
-use crate::backup::{FeedKeys, PeerChanges};
+use crate::backup::{FeedKeys, PauseCommand, PeerChanges};
 use crate::causality::Context;
 use crate::client::MemberStatus;
 use crate::client::{OfflineTerms, QuorumMode};
@@ -410,6 +410,8 @@ pub enum NodeRequest {
     Usage(Box<UsageRequest>),
     /// Report on the other regions, and begin this sync if it is new. Response: `Regions`.
     Regions(Option<RegionSync>),
+    /// Pause or resume new transactions in these keyspaces. Response: `Same`, which the sender ignores.
+    PauseTransactions(Vec<KeyspaceId>, PauseCommand),
 }
 
 /// Why a delta is applied. Metrics count each cause separately.

@@ -8,14 +8,14 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use shoal_protocol::address::Place;
-use shoal_protocol::backup::{BackupRequest, ChangedKeys, FeedPosition, ListChanges};
-use shoal_protocol::client::{ClientResponse, Cursor, DataRequest};
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::backup::{BackupRequest, ChangedKeys, FeedPosition, ListChanges, PauseCommand};
+use shoal_protocol::client::{ClientResponse, ClusterRequest, Cursor, DataRequest};
 use shoal_protocol::codec;
 use shoal_protocol::id::{KeyspaceId, NodeId};
 
 use super::operate::not_a;
-use super::{Keyspace, Row, Scan};
+use super::{Client, Keyspace, Row, Scan};
 use crate::error::Error;
 
 /// One partition of a keyspace, as a backup reads it. This needs the right to read the whole keyspace.
@@ -45,6 +45,18 @@ pub struct PartitionChanges {
     pub finished: bool,
 }
 
+impl Client {
+    /// Lets new transactions in these keyspaces wait for up to three seconds, or ends that pause. Other requests go on.
+    /// A node can miss the command, so only [`PartitionReader::has_intents`] shows that it has worked.
+    ///
+    /// # Errors
+    /// `forbidden` without a token that may read each keyspace. `overloaded`: the last pause is too recent.
+    pub async fn pause_transactions(&self, keyspaces: Vec<KeyspaceName>, command: PauseCommand) -> Result<(), Error> {
+        let response = self.engine.ask_cluster(ClusterRequest::PauseTransactions { keyspaces, command }).await?;
+        if matches!(response, ClientResponse::PauseSent) { Ok(()) } else { Err(not_a("confirmation")) }
+    }
+}
+
 impl Keyspace {
     /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or a read quorum.
     #[must_use]
@@ -60,7 +72,7 @@ impl PartitionReader {
     /// # Errors
     /// `unavailable`: they are too few.
     pub async fn position(&self) -> Result<BackupPosition, Error> {
-        Ok(BackupPosition(self.list(None).await?.next))
+        Ok(BackupPosition(self.list(BackupRequest::Changes, None).await?.next))
     }
 
     /// Returns the keys that have changed since a position, as far as they fit into about `bytes_max` of memory. Returns
@@ -75,7 +87,7 @@ impl PartitionReader {
         let (mut keys, mut bytes) = (BTreeSet::new(), 0);
 
         while !cursor.is_empty() {
-            let page = self.list(Some(cursor.0.clone())).await?;
+            let page = self.list(BackupRequest::Changes, Some(cursor.0.clone())).await?;
             let next = BackupPosition(page.next);
             if next.0.len() < cursor.0.len() {
                 // The other replicas may have got the rows of the missing one behind their cursors.
@@ -96,6 +108,15 @@ impl PartitionReader {
         Ok(None)
     }
 
+    /// Returns whether a transaction may have prepared a key since a position. A backup has only whole transactions if this
+    /// is false for all its partitions, after its last read.
+    ///
+    /// # Errors
+    /// `unavailable`: too few replicas respond.
+    pub async fn has_intents(&self, since: &BackupPosition) -> Result<bool, Error> {
+        Ok(self.list(BackupRequest::CheckIntents, Some(since.0.clone())).await?.next.is_empty())
+    }
+
     /// Returns a scan that reads all replicas of a position. Without one of them, a page fails or is not complete.
     #[must_use]
     pub fn scan(&self, position: &BackupPosition) -> Scan {
@@ -113,9 +134,9 @@ impl PartitionReader {
         page.rows.pop().map(|row| self.scan(position).row(row)).transpose()
     }
 
-    async fn list(&self, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, Error> {
+    async fn list(&self, request: fn(ListChanges) -> BackupRequest, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, Error> {
         let list = ListChanges { keyspace: self.keyspace, partition: self.partition, after, r: self.r };
-        let response = self.send(BackupRequest::Changes(list)).await?;
+        let response = self.send(request(list)).await?;
         if let ClientResponse::ChangedKeys(page) = response { Ok(page) } else { Err(not_a("list of keys")) }
     }
 

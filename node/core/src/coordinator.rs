@@ -58,6 +58,7 @@ pub use crate::quorum::{scan::selection::rewrite_scan_cursor, watch::cursor::rew
 pub use crate::task::Call;
 pub(crate) use crate::task::groups::GroupCall;
 use crate::task::groups::gate::GroupGate;
+use crate::task::pauses::TransactionPauses;
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
@@ -89,6 +90,7 @@ pub struct Coordinator<T> {
     unsent: VecDeque<OutgoingRequest<T>>,
     shared_polls: SharedPolls,
     gate: GroupGate,
+    pub(crate) pauses: TransactionPauses,
     /// The caller of the rounds of shared polls, and of the reads of groups. No client has this id.
     no_caller: T,
     full_replicas: FullReplicas,
@@ -153,6 +155,7 @@ impl<T: Copy> Coordinator<T> {
             watches: WatchCounts::default(),
             shared_polls: SharedPolls::new(first_id, budget.clone()),
             gate: GroupGate::default(),
+            pauses: TransactionPauses::default(),
             limits,
             budget,
             queued: QueuedWork::new(),

@@ -30,6 +30,7 @@ mod issuers;
 mod lookups;
 mod membership;
 mod metadata;
+mod pauses;
 mod peers;
 mod policy;
 mod quotas;

@@ -13,6 +13,7 @@ pub(crate) mod confirming;
 mod context;
 pub(crate) mod groups;
 mod numbered_write;
+pub(crate) mod pauses;
 pub(crate) mod read_after_write;
 mod read_then_write;
 mod restamping;

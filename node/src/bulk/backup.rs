@@ -55,8 +55,8 @@ pub(crate) enum Command {
     /// Add a backup to a repository while the cluster is in use: a full one at first, then only the changes.
     ///
     /// The backup contains every write that was acknowledged before this command began, and some of those made while
-    /// it ran. It contains no access tokens, signing keys or cluster secret. The same command continues an interrupted
-    /// backup.
+    /// it ran. It has each transaction whole or not at all, for which new ones can wait for three seconds. It contains no
+    /// access tokens, signing keys or cluster secret. The same command continues an interrupted backup.
     Create(create::Args),
     /// List the backups of a repository, and check that their files are present.
     List(Location),

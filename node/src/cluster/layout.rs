@@ -156,7 +156,8 @@ async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Resul
     for text in losses.iter() {
         note(text);
     }
-    let risk = "consistent keys that are unavailable can go back to older values, and held locks be granted again";
+    let risk = "consistent keys that are unavailable can go back to older values, transactions lose a part, \
+        and held locks be granted again";
     if !losses.is_empty() && !yes && !confirms(format_args!("Accept this loss permanently? Then {risk}."))? {
         return Err(Failure::usage("nothing was accepted").hint(format_args!("--yes accepts the loss; then {risk}")));
     }

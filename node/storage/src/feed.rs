@@ -7,6 +7,7 @@
 //! Invariants: a page has no change above `Store::feed_limit`, or `Store::watch_limit` for a watch, so a reader that continues from `next`
 //! misses nothing. (A page of keys goes on to `Store::feed_end`.) Below `floor`, entries were removed, and the reader must compare digests instead.
 
+pub(crate) mod intents;
 pub(crate) mod watching;
 
 use std::collections::BTreeMap;

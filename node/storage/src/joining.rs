@@ -55,6 +55,9 @@ impl Store {
 
         let lsn = self.leases.lsn();
         self.progress.append(lsn);
+        if delta.has_intent() {
+            self.intents.raise(key, lsn);
+        }
 
         let WalPayload { bytes, heals } = appended;
         let is_lww = self.rules.lww.contains(key.keyspace());

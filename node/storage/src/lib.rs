@@ -55,6 +55,7 @@ use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::PeerScan;
 
 use feed::Feeds;
+use feed::intents::IntentWatermarks;
 use feed::watching::FeedWatches;
 use index::Lookups;
 use lease::LeaseBook;
@@ -123,6 +124,7 @@ pub struct Store {
     loads: Loads,
     scans: Scans,
     feeds: Feeds,
+    intents: IntentWatermarks,
     lookups: Lookups,
     watches: FeedWatches,
     sweeper: Sweeper,
@@ -168,6 +170,7 @@ impl Store {
             loads: Loads::new(budget),
             scans: Scans::default(),
             feeds: Feeds::default(),
+            intents: IntentWatermarks::default(),
             lookups: Lookups::default(),
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
@@ -471,6 +474,7 @@ impl Store {
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);
         self.leases = LeaseBook::new(leases, last);
         self.progress = StoreProgress::new(last, rows);
+        self.intents = IntentWatermarks::new(last);
         self.sweeper.opened(!memtable.is_empty());
         self.memtables = Memtables::new(self.budget, memtable);
         self.cache.clear();

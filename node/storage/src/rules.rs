@@ -309,7 +309,7 @@ pub enum Rule {
     ScansNeedVotes,
     /// A backup reads no key under the intent of a write.
     BackupsWaitForIntents,
-    /// A backup ends with a pass during which its replicas have accepted no intent of a write.
+    /// A backup ends only when its replicas have stored no intent after their positions.
     BackupsEndWithoutIntents,
 }
 

@@ -205,6 +205,15 @@ pub enum ClusterRequest {
     /// that nothing is unsynced. Response: `Regions`.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Regions(Option<crate::region::RegionSync>),
+    /// Pause or resume new transactions on all reachable nodes, for a backup. Response: `PauseSent`; the other nodes do
+    /// not confirm it. `Overloaded`: the last pause of a keyspace is too recent.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    PauseTransactions {
+        /// Unknown keyspaces are ignored.
+        keyspaces: Vec<KeyspaceName>,
+        /// What to do.
+        command: crate::backup::PauseCommand,
+    },
 }
 
 /// A request about credentials.

@@ -122,7 +122,7 @@ impl Versioned {
         }
 
         let ledger = Value {
-            content_type: ContentType::new(LEDGER).expect("the name is short"),
+            content_type: ContentType::new(if ledger.intent.is_some() { INTENT_LEDGER } else { LEDGER }).expect("the name is short"),
             bytes: codec::encode(ledger).freeze(),
             expires_at: Some(WallTime(0)),
         };
@@ -167,6 +167,12 @@ impl Epoch {
 }
 
 impl Object {
+    /// Returns whether this is a key of a consistent keyspace that has an intent.
+    #[must_use]
+    pub fn has_intent(&self) -> bool {
+        self.body.register.iter().any(|(dot, entry)| is_ledger(dot) && entry.value.content_type.as_str() == INTENT_LEDGER)
+    }
+
     /// Returns whether this is a key of a consistent keyspace that has a ledger and no value.
     #[must_use]
     pub fn has_only_ledger(&self) -> bool {
@@ -190,6 +196,8 @@ const BALLOTS: Actor = Actor::incarnation(0x100).until(NEVER);
 const PROMISES: Actor = Actor::incarnation(0x200).until(NEVER);
 /// The content type of a ledger. Sweeps leave expired values alone if their type sorts after `~`.
 const LEDGER: &str = "~v";
+/// The same with an intent, so that a store need not decode the ledger of each write.
+const INTENT_LEDGER: &str = "~i";
 
 #[cfg(test)]
 mod tests {

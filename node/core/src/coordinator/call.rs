@@ -1,11 +1,12 @@
 //! The way of a response: to the client, or back to the task that has made the request.
 
-use shoal_protocol::client::{ClientResponse, DataRequest};
+use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
 use super::admission::shedding::{Permit, PermitEnd};
 use super::{Call, ClusterView, Coordinator, Effect, OpId, RunningOp, Step};
 use crate::admission::{Account, Reservation};
+use crate::quorum::backup::confirming_read;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::READ_WITHIN;
 use crate::quorum::{CONFIRMED_ROWS_MAX, size};
@@ -135,8 +136,9 @@ impl<T: Copy> Coordinator<T> {
             && let is_busy = reservation.account().requests_count() >= CONFIRMED_ROWS_MAX
             && let Some((index, get)) = scan.begin_read(is_busy, self.budget.response_bytes_max())
         {
+            let read = confirming_read(get, scan.awaits_intents());
             // The rights were checked for the scan.
-            let call = Call::of_node(reservation.account().clone(), *deadline).with(DataRequest::Get(get));
+            let call = Call::of_node(reservation.account().clone(), *deadline).with(read);
             let origin = Origin::Task { id, index };
             let reply = ReplySlot { origin, caller: *caller, reservation: call.account.reservation() };
             self.admit(cluster, reply, call, out);

@@ -49,7 +49,7 @@ impl<T: Copy> Coordinator<T> {
         take: impl FnOnce(&mut Task, &mut TaskContext<'_>),
     ) {
         let response_bytes_max = self.budget.response_bytes_max();
-        let Self { tasks, limits, quantum, gate, shared_polls, .. } = self;
+        let Self { tasks, limits, quantum, gate, pauses, shared_polls, .. } = self;
         let Some(RunningTask { reply, task, client, steps, is_running, .. }) = tasks.get_mut(&id) else { return };
         let reservation = &mut reply.reservation;
         let mut cx = TaskContext {
@@ -61,6 +61,7 @@ impl<T: Copy> Coordinator<T> {
             response_bytes_max,
             quantum,
             gate,
+            pauses,
             shared_polls,
             steps,
         };

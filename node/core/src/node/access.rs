@@ -69,7 +69,7 @@ impl Principal {
         let rights = &self.rights;
         match request {
             // Users and anonymous callers are untrusted. These requests describe the nodes, and most load them all.
-            ClientRequest::Cluster(ClusterRequest::Status | ClusterRequest::Explain { .. })
+            ClientRequest::Cluster(ClusterRequest::Status | ClusterRequest::Explain { .. } | ClusterRequest::PauseTransactions { .. })
             | ClientRequest::Keyspace(KeyspaceRequest::Indexes { request: IndexRequest::List, .. })
                 if rights.policy().is_some() =>
             {
@@ -106,6 +106,9 @@ impl Principal {
                 | ClusterRequest::SetRepairRate(_)
                 | ClusterRequest::Regions(Some(_))
                 | ClusterRequest::Quotas(QuotaRequest::Set { .. }) => rights.check_everywhere(Right::Admin),
+                ClusterRequest::PauseTransactions { keyspaces, .. } => {
+                    keyspaces.iter().try_for_each(|name| rights.check(Right::Read, name, None))
+                }
                 // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
                 ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
             },

@@ -29,8 +29,8 @@ pub(super) enum Owner {
     /// The module `operator`. It numbers its requests itself.
     Gatherings,
     Handoff,
-    /// An operator's command to drain, which is repeated until the status shows its effect. The response is ignored.
-    Drain,
+    /// Commands to drain, or to pause transactions. Their clients look at the effect, so the response is ignored.
+    Commands,
     /// The module `proposer`. It numbers its requests itself.
     Proposer,
     /// The parts of a batch that another worker serves. Each worker numbers its own.
@@ -111,7 +111,7 @@ impl Node {
             Owner::SetAside => self.on_probe_response(now.instant, &received, out),
             Owner::Handoff => self.on_handoff_response(now, received, out),
             // The workers take the responses for their coordinators, proposers and batches.
-            Owner::Drain | Owner::Coordinator | Owner::Proposer | Owner::Batches => {}
+            Owner::Commands | Owner::Coordinator | Owner::Proposer | Owner::Batches => {}
         }
     }
 
@@ -135,10 +135,10 @@ impl Node {
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
-                // The directory check was told above, and the response to a drain is ignored. Quotas look at their next tick.
+                // The directory check was told above, and the response to a command is ignored. Quotas look at their next tick.
                 Owner::DuplicateClaims
                 | Owner::DuplicateConnections
-                | Owner::Drain
+                | Owner::Commands
                 | Owner::Quotas
                 | Owner::SetAside => {}
             }
@@ -158,7 +158,7 @@ const OWNERS: [Owner; 14] = [
     Owner::Coordinator,
     Owner::Proposer,
     Owner::Batches,
-    Owner::Drain,
+    Owner::Commands,
     Owner::SetAside,
     Owner::Quotas,
     Owner::Handoff,

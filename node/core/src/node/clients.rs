@@ -173,6 +173,9 @@ impl Node {
                 Err(error) => respond(tag, Err(error), out),
             },
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
+            ClusterRequest::PauseTransactions { keyspaces, command } => {
+                respond(tag, self.pause_cluster(now.instant, &keyspaces, command, out), out);
+            }
             ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
             ClusterRequest::SetRepairRate(rate) => self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out),

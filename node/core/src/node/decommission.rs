@@ -30,7 +30,7 @@ impl Node {
         if node == self.config.node {
             self.run_decommission(now, decommission::Input::Drain, out);
         } else if self.cluster.peers.alive.contains(&node) {
-            let id = self.routing.calls.fresh(Owner::Drain);
+            let id = self.routing.calls.fresh(Owner::Commands);
             out.push(self.call(node, id, DRAIN_TIMEOUT, PeerRequest::Node(NodeRequest::Drain)));
         } else {
             let reason = format!("node {node} cannot be reached from here; see `shoal members`");

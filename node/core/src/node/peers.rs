@@ -189,6 +189,10 @@ impl Node {
             NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
             NodeRequest::Usage(request) => return self.serve_usage(now.instant, Some(peer), &request, out),
             NodeRequest::Regions(sync) => self.regions_report(cx, sync),
+            NodeRequest::PauseTransactions(keyspaces, command) => {
+                self.pause_workers(now.instant, &keyspaces, command);
+                PeerResponse::Same
+            }
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report(now.instant)

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use shoal_protocol::backup::{ChangedKeys, FeedPosition, ListChanges, PeerChanges};
-use shoal_protocol::client::ClientResponse;
-use shoal_protocol::conditional::Standing;
+use shoal_protocol::backup::{ChangedKeys, FeedPosition, FeedQuery, ListChanges, PeerChanges};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get};
+use shoal_protocol::conditional::{Proposal, Standing};
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::object::Object;
@@ -29,6 +29,8 @@ pub(crate) struct ChangeListing {
     keyspace: KeyspaceId,
     partition: Partition,
     r: Option<u8>,
+    /// Whether to ask for the absence of intents, and not for keys.
+    is_check: bool,
     scope: Scope,
     tally: Tally,
     /// The replicas that have not responded, each with the client's position.
@@ -67,6 +69,7 @@ impl ChangeListing {
             keyspace,
             partition,
             r,
+            is_check: false,
             scope,
             tally,
             unasked: waiting.keys().copied().collect(),
@@ -77,17 +80,28 @@ impl ChangeListing {
         })
     }
 
+    /// Makes this a check for intents, which ends as soon as a quorum has none.
+    pub(crate) fn into_check(self) -> Self {
+        Self { is_check: true, ..self }
+    }
+
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         let now = cx.cluster.now.instant;
+        if !self.is_check {
         self.patient_until = now + cx.deadline.since(now) / 2;
+}
         self.woken(cx)
     }
 
     /// Sends the requests that are due, and responds if the time for silent replicas is over.
     pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
         for node in std::mem::take(&mut self.unasked) {
-            let after = self.waiting.get(&node).copied().flatten().map(|position| position.lsn);
-            let request = PeerChanges { partition: self.partition, keyspace: self.keyspace, after };
+            let query = match self.waiting.get(&node).copied().flatten() {
+                None => FeedQuery::Position,
+                Some(position) if self.is_check => FeedQuery::NoIntentAfter(position.lsn),
+                Some(position) => FeedQuery::KeysAfter(position.lsn),
+            };
+            let request = PeerChanges { partition: self.partition, keyspace: self.keyspace, query };
             cx.send_request(node, ReplicaRequest::ChangedKeys(request));
         }
         if cx.cluster.now.instant < self.patient_until {
@@ -177,6 +191,16 @@ impl ChangeListing {
 
     fn fail(&mut self, error: RequestError) -> Step {
         self.page.take().map_or(Step::Pending, |_| Step::Respond(Err(error)))
+    }
+}
+
+/// Returns the read that confirms a row. The backup of a consistent keyspace waits for the outcome of an intent, because
+/// it will not look at the key again.
+pub(crate) fn confirming_read(get: Get, awaits_intent: bool) -> DataRequest {
+    if awaits_intent && !Rule::BackupsWaitForIntents.is_broken() {
+        DataRequest::Step(Proposal { place: get.place, write: None, is_failover: false })
+    } else {
+        DataRequest::Get(get)
     }
 }
 

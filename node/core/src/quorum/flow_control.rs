@@ -268,7 +268,7 @@ fn weight(request: &ReplicaRequest) -> usize {
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize + request.query_bytes(),
         ReplicaRequest::Batch { lists, .. } => lists.iter().map(ListRequest::bytes_max).sum(),
-        ReplicaRequest::ChangedKeys(_) => FEED_KEYS_BYTES,
+        ReplicaRequest::ChangedKeys(request) => usize::from(request.reads_keys()) * FEED_KEYS_BYTES,
         // Wild rows are rare. The replica's link queue charges and limits them.
         ReplicaRequest::Lookup(lookup) => lookup.entries_bytes_max() + lookup.query_bytes(),
         ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {

@@ -178,6 +178,11 @@ impl ScanPages {
         Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None, level }))
     }
 
+    /// Returns whether this is a backup of a consistent keyspace.
+    pub(crate) fn awaits_intents(&self) -> bool {
+        self.selection.pinned.is_some() && self.selection.has_votes()
+    }
+
     pub(crate) fn on_read(
         &mut self,
         cx: &mut OpContext<'_>,

@@ -83,6 +83,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Limits(_)
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
+        | ClientResponse::PauseSent
         | ClientResponse::BackupRecorded
         | ClientResponse::Regions(_)
         | ClientResponse::Indexes(_)

@@ -3,8 +3,9 @@
 //! Shape: a page counts as a scan in its tenant's share. The node adds the store generation to the response.
 //! Source: docs/design/backups.md.
 
-use shoal_protocol::backup::{FEED_KEYS_BYTES, FeedKeys, PeerChanges};
-use shoal_protocol::id::Tenant;
+use shoal_protocol::backup::{FEED_KEYS_BYTES, FeedKeys, FeedQuery, PeerChanges};
+use shoal_protocol::id::{Lsn, Tenant};
+use shoal_storage::rules::Rule;
 use shoal_storage::{FeedContent, FeedId, FeedPage, FeedRequest, RepairEvent};
 
 use super::serving::RequestContext;
@@ -16,21 +17,30 @@ pub(super) struct KeysRequest<T> {
     pub(super) from: T,
     tenant: Option<Tenant>,
     request: PeerChanges,
+    after: Lsn,
 }
 
 impl<T: Clone> Replica<T> {
     pub(super) fn list_changes(&mut self, cx: RequestContext<'_, T>, request: PeerChanges) {
         let RequestContext { from, partition, tenant, out, .. } = cx;
-        let Some(after) = request.after else {
-            let found = FeedKeys { keys: Vec::new(), next: Some(self.store.feed_limit()), finished: true };
-            return out.push(ReplicaEffect::ChangedKeys { to: from, partition, found });
+        let respond = |to, next| {
+            ReplicaEffect::ChangedKeys { to, partition, found: FeedKeys { keys: Vec::new(), next, finished: true } }
+        };
+        let after = match request.query {
+            FeedQuery::KeysAfter(after) => after,
+            FeedQuery::Position => return out.push(respond(from, Some(self.store.feed_limit()))),
+            FeedQuery::NoIntentAfter(after) => {
+                let has_none = self.store.intent_watermark(request.keyspace, partition) <= after
+                    || Rule::BackupsEndWithoutIntents.is_broken();
+                return out.push(respond(from, has_none.then_some(after)));
+            }
         };
 
         let (rows_max, bytes_max, content) =
             (KEYS_COUNT_MAX, FEED_KEYS_BYTES, FeedContent::Keys { keyspace: request.keyspace });
         let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
         let id = self.store.feed(page, &mut self.store_effects);
-        self.feeds.insert(id, KeysRequest { from, tenant, request });
+        self.feeds.insert(id, KeysRequest { from, tenant, request, after });
         if let Some(tenant) = tenant {
             self.scheduler.scan_began(tenant);
         }
@@ -38,7 +48,7 @@ impl<T: Clone> Replica<T> {
 
     /// Returns the response to the request that has waited for a page. Other pages belong to repair.
     pub(super) fn on_feed_page(&mut self, id: FeedId, page: FeedPage) -> ReplicaEffect<T> {
-        let Some(KeysRequest { from, tenant, request }) = self.feeds.remove(&id) else {
+        let Some(KeysRequest { from, tenant, request, after }) = self.feeds.remove(&id) else {
             return ReplicaEffect::Repair(RepairEvent::Feed { id, page });
         };
         if let Some(tenant) = tenant {
@@ -47,7 +57,7 @@ impl<T: Clone> Replica<T> {
 
         let places = page.changes.iter().map(|change| change.key.place());
         let keys = places.filter(|place| place.keyspace == request.keyspace).map(|place| (place.collection, place.key));
-        let next = request.after.filter(|after| page.floor <= *after).map(|_| page.next);
+        let next = (page.floor <= after).then_some(page.next);
         let found = FeedKeys { keys: keys.collect(), next, finished: page.finished };
         ReplicaEffect::ChangedKeys { to: from, partition: request.partition, found }
     }

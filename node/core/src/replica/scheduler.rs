@@ -105,7 +105,7 @@ impl Need {
             | ReplicaRequest::Validate { place, .. }
             | ReplicaRequest::Mint { place, .. }
             | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(incoming.partition, place))),
-            ReplicaRequest::ChangedKeys(request) => request.after.map(|_| Self::Scan),
+            ReplicaRequest::ChangedKeys(request) => request.reads_keys().then_some(Self::Scan),
             ReplicaRequest::Scan(_) | ReplicaRequest::Lookup(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::StoreHint { .. }

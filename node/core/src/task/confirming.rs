@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, DataRequest, Get, Page, Row};
+use shoal_protocol::client::{ClientResponse, Get, Page, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Object};
@@ -16,7 +16,7 @@ use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Changes;
 
 use super::{RequestResult, TaskContext};
-use crate::quorum::backup::check_not_older;
+use crate::quorum::backup::{check_not_older, confirming_read};
 use crate::quorum::size::bytes_of;
 use crate::quorum::{CONFIRMED_ROWS_MAX, OVERLOADED};
 
@@ -57,7 +57,8 @@ impl Confirming {
         let count = free_count.max(usize::from(self.reading_count == 0));
         for row in rows_of(response)[self.begun_count..].iter().take(count) {
             let place = Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() };
-            cx.request(self.begun_count, DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }));
+            let get = Get { place, r: None, min_ctx: None, level: None };
+            cx.request(self.begun_count, confirming_read(get, self.is_pinned));
             self.begun_count += 1;
             self.reading_count += 1;
         }

@@ -12,6 +12,7 @@ use shoal_protocol::time::Instant;
 use super::RequestResult;
 use super::groups::Validity;
 use super::groups::gate::{GateVerdict, GroupGate};
+use super::pauses::TransactionPauses;
 use crate::admission::{Account, Quantum, Reservation};
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPolls;
@@ -28,6 +29,7 @@ pub(crate) struct TaskContext<'a> {
     pub(crate) response_bytes_max: usize,
     pub(crate) quantum: &'a mut Quantum,
     pub(crate) gate: &'a mut GroupGate,
+    pub(crate) pauses: &'a TransactionPauses,
     pub(crate) shared_polls: &'a mut SharedPolls,
     pub(crate) steps: &'a mut VecDeque<TaskStep>,
 }

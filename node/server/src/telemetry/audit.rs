@@ -247,6 +247,9 @@ fn change(request: &ClientRequest) -> Option<String> {
         ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
         ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
         ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate)) => Some(format!("set repair rate: {rate:?}")),
+        ClientRequest::Cluster(ClusterRequest::PauseTransactions { command, .. }) => {
+            Some(format!("{command:?} transactions").to_lowercase())
+        }
         ClientRequest::Cluster(ClusterRequest::RecordBackup(_)) => Some("record backup".to_owned()),
         ClientRequest::Cluster(ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes })) => Some(match bytes {
             Some(bytes) => format!("set quota of {scope} to {bytes} bytes"),

@@ -15,6 +15,7 @@ use super::manifest::{BackupId, Part, RecordFrame, Saved};
 use super::quotas::SavedQuotas;
 use super::repository::Repository;
 use crate::terminal::failure::{BACKUP, DAMAGED, Failure};
+use crate::terminal::output::note;
 use crate::terminal::progress;
 
 pub(super) struct Chain {
@@ -50,6 +51,9 @@ impl Chain {
         let mut manifest = repository.manifest(id).await?;
         if let Some(name) = names.iter().find(|name| !manifest.keyspaces.iter().any(|saved| saved.name == **name)) {
             return Err(Failure::new(BACKUP, format!("backup {id} does not contain `{name}`")));
+        }
+        if manifest.allows_partial_transactions {
+            note(format_args!("warning: backup {id} was made with --allow-partial-transactions"));
         }
         manifest.keyspaces.retain(|saved| names.is_empty() || names.contains(&saved.name));
         let mut chain = Self {

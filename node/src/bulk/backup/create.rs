@@ -3,12 +3,14 @@
 //! Shape: the keyspaces are saved one after the other, and several of their partitions at a time. An interrupted backup
 //! is continued and brought up to date, so the result is the same as if this command had made all of it.
 
+mod transactions;
+
 use std::pin::pin;
 use std::slice;
 
 use futures_util::future::{Either, select};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use shoal_client::{Client, KeyspaceInfo, RequestError};
+use shoal_client::{Client, Keyspace, KeyspaceInfo, RequestError};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_protocol::time::WallTime;
@@ -49,6 +51,17 @@ pub(crate) struct Args {
     /// Bytes of records in each file, before compression.
     #[arg(long, value_name = "BYTES", default_value_t = PART_BYTES, value_parser = clap::value_parser!(u32).range(1..))]
     part_bytes: u32,
+    /// Never pause transactions. The backup can then have a part of one.
+    #[arg(long)]
+    allow_partial_transactions: bool,
+}
+
+/// A backup that is being made.
+struct RunningBackup<'a> {
+    args: &'a Args,
+    client: &'a Client,
+    writer: Mutex<BackupWriter<'a>>,
+    absences: Absences,
 }
 
 /// When a new chain begins.
@@ -100,6 +113,7 @@ impl Args {
         let (began_at, status, chosen) = (client.time(), client.status().await?, self.chosen(client).await?);
         let mut manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
         check_selection(client, repository, &chosen).await?;
+        manifest.allows_partial_transactions = self.allow_partial_transactions;
         manifest.policy = policy::read(client).await?;
         let mut quotas = quotas::read(client).await?;
         for saved in &mut manifest.keyspaces {
@@ -116,40 +130,15 @@ impl Args {
         }
 
         let writer = Mutex::new(BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?);
-        let absences = Absences::default();
+        let backup = RunningBackup { args: self, client, writer, absences: Absences::default() };
         for info in &chosen {
-            match self.save(client, info, &writer, &absences).await {
-                Ok(()) => writer.lock().await.finish_keyspace().await?,
-                Err(_) if self.keyspaces.is_empty() && is_dropped(client, info).await => {
-                    note(format_args!("note: `{}` was dropped during the backup, and is left out", info.name));
-                    writer.lock().await.leave_out_keyspace();
-                }
-                Err(failure) if failure.code() == "forbidden" => return Err(failure),
-                Err(failure) => return Err(failure.or_hint(GOES_ON)),
-            }
+            backup.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.jobs).await?;
+            backup.writer.lock().await.store_parts().await?;
         }
-        writer.into_inner().publish(client.time()).await
-    }
-
-    async fn save(
-        &self,
-        client: &Client,
-        info: &KeyspaceInfo,
-        writer: &Mutex<BackupWriter<'_>>,
-        absences: &Absences,
-    ) -> Result<(), Failure> {
-        let keyspace = client.keyspace(info.name.as_str()).await?;
-        if keyspace.info().id != info.id {
-            return Err(shoal_client::Error::Request(RequestError::KeyspaceGone { id: info.id }).into());
+        if !self.allow_partial_transactions {
+            transactions::complete(&backup, &chosen).await?;
         }
-        let bar = progress::bytes(None).with_message(format!("of {}", info.name));
-        let (r, frame_bytes) =
-            (self.r.filter(|_| !info.spec.kind.has_votes()), FRAME_BYTES.min(self.part_bytes as usize));
-        let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, absences, bar: &bar };
-        let partitions = stream::iter(0..PARTITIONS_COUNT).map(|index| backup.save(index));
-        let saved = partitions.buffer_unordered(self.jobs.into()).try_collect().await;
-        bar.finish_and_clear();
-        saved
+        backup.writer.into_inner().publish(client.time()).await
     }
 
     /// Returns the keyspaces to save, sorted by name.
@@ -168,6 +157,49 @@ impl Args {
         chosen.sort_by(|a, b| a.name.cmp(&b.name));
         chosen.dedup_by(|a, b| a.name == b.name);
         Ok(chosen)
+    }
+}
+
+impl RunningBackup<'_> {
+    /// Brings partitions of a keyspace up to date, `jobs` at a time.
+    async fn save(&self, info: &KeyspaceInfo, partitions: &[u16], jobs: u8) -> Result<(), Failure> {
+        let Self { args, writer, absences, .. } = self;
+        let (r, frame_bytes) =
+            (args.r.filter(|_| !info.spec.kind.has_votes()), FRAME_BYTES.min(args.part_bytes as usize));
+        self.in_keyspace(info, async |keyspace| {
+            let bar = progress::bytes(None).with_message(format!("of {}", info.name));
+            let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, absences, bar: &bar };
+            let saves = stream::iter(partitions.iter().copied()).map(|index| backup.save(index));
+            let saved = saves.buffer_unordered(jobs.into()).try_collect::<()>().await;
+            bar.finish_and_clear();
+            saved
+        })
+        .await
+    }
+
+    /// Works on a keyspace as the writer's current one. A keyspace that was dropped is left out, and yields the default.
+    async fn in_keyspace<T: Default>(
+        &self,
+        info: &KeyspaceInfo,
+        work: impl AsyncFnOnce(Keyspace) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if !self.writer.lock().await.select(&info.name) {
+            return Ok(T::default());
+        }
+        let result = match self.client.keyspace(info.name.as_str()).await {
+            Ok(keyspace) if keyspace.info().id == info.id => work(keyspace).await,
+            Ok(_) => Err(shoal_client::Error::Request(RequestError::KeyspaceGone { id: info.id }).into()),
+            Err(error) => Err(error.into()),
+        };
+        match result {
+            Err(_) if self.args.keyspaces.is_empty() && is_dropped(self.client, info).await => {
+                note(format_args!("note: `{}` was dropped during the backup, and is left out", info.name));
+                self.writer.lock().await.leave_out_keyspace();
+                Ok(T::default())
+            }
+            Err(failure) if failure.code() != "forbidden" => Err(failure.or_hint(GOES_ON)),
+            result => result,
+        }
     }
 }
 

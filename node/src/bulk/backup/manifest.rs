@@ -34,6 +34,9 @@ pub(super) struct Manifest {
     pub(super) ended_at: u64,
     /// The access policy as JSON.
     pub(super) policy: Option<String>,
+    /// Whether the backup can have a part of a transaction.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) allows_partial_transactions: bool,
     pub(super) keyspaces: Vec<Saved>,
     /// Size of the manifest's own file.
     #[serde(skip)]
@@ -143,6 +146,7 @@ impl Manifest {
             began_at: now.0,
             ended_at: now.0,
             policy: None,
+            allows_partial_transactions: false,
             keyspaces: keyspaces.iter().map(saved).collect(),
             stored_bytes: 0,
         }

@@ -293,7 +293,7 @@ fn lines_of(row: Row) -> Result<Vec<String>, Failure> {
 }
 
 /// Repeats a request that is not pinned.
-async fn insist<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Failure> {
+pub(super) async fn insist<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Failure> {
     let mut retries = Retries::default();
     loop {
         match request().await {

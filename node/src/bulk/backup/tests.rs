@@ -148,7 +148,7 @@ async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
                 present.insert(key, view);
             }
         }
-        writer.finish_keyspace().await.unwrap();
+        writer.store_parts().await.unwrap();
         present.retain(|_, view| *view != View::Absent);
         let expected: String = present.iter().map(|(key, view)| lines_of(*key, view)).collect();
         states.push((writer.publish(rig.now()).await.unwrap().id.to_string(), expected));

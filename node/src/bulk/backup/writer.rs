@@ -4,9 +4,9 @@
 //! whose whole chain is present gets a manifest.
 
 use std::io::{self, Write};
-use std::mem::take;
 use std::time::{Duration, Instant};
 
+use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::time::WallTime;
 
 use super::catalog::Catalog;
@@ -18,12 +18,13 @@ use crate::terminal::failure::{DAMAGED, Failure};
 pub(super) struct BackupWriter<'a> {
     repository: &'a Repository,
     lock: &'a RepositoryLock,
-    /// Also names the frames in `part`.
+    /// Also names the frames in `parts`.
     pub(super) manifest: Manifest,
     /// Index of the keyspace that is being saved.
     keyspace: usize,
-    part: Vec<u8>,
-    /// Bytes of the lines in `part`, and the number at which it is stored.
+    /// The open part of each keyspace.
+    parts: Vec<Vec<u8>>,
+    /// Bytes of the lines in `parts`, and the number at which they are stored.
     part_bytes: u64,
     part_bytes_max: u64,
     /// Stored bytes of the parts since the last checkpoint, and the time of that checkpoint.
@@ -61,13 +62,13 @@ impl<'a> BackupWriter<'a> {
         manifest: Manifest,
         part_bytes_max: u64,
     ) -> Result<Self, Failure> {
-        let (part, noted_at) = (Vec::new(), Instant::now());
+        let (parts, noted_at) = (vec![Vec::new(); manifest.keyspaces.len()], Instant::now());
         let mut writer = Self {
             repository,
             lock,
             manifest,
             keyspace: 0,
-            part,
+            parts,
             part_bytes: 0,
             part_bytes_max,
             unnoted_bytes: 0,
@@ -75,6 +76,13 @@ impl<'a> BackupWriter<'a> {
         };
         writer.store_manifest(CHECKPOINT).await?;
         Ok(writer)
+    }
+
+    /// Makes a keyspace the current one. Returns false if it was left out.
+    pub(super) fn select(&mut self, name: &KeyspaceName) -> bool {
+        let Some(index) = self.manifest.keyspaces.iter().position(|saved| saved.name == *name) else { return false };
+        self.keyspace = index;
+        true
     }
 
     /// Returns what was saved of a partition of the current keyspace.
@@ -95,37 +103,32 @@ impl<'a> BackupWriter<'a> {
         partition.cursor = cursor;
 
         if counts.bytes > 0 {
-            let (offset, stored_bytes) = (self.part.len() as u64, frame.len() as u64);
+            let part = &mut self.parts[self.keyspace];
+            let (offset, stored_bytes) = (part.len() as u64, frame.len() as u64);
             let range = RecordFrame { part: saved.parts.len(), offset, stored_bytes, counts };
             match partition.runs.last_mut().filter(|_| run == RunKind::Continued) {
                 Some(last) => last.push(range),
                 None => partition.runs.push(vec![range]),
             }
-            self.part.extend(frame);
+            part.extend(frame);
             self.part_bytes += counts.bytes;
         }
         if self.part_bytes >= self.part_bytes_max || self.is_checkpoint_late() {
-            self.store_part().await
+            self.store_parts().await
         } else {
             Ok(())
         }
     }
 
-    /// Goes on with the next keyspace, after all partitions of this one were saved.
-    pub(super) async fn finish_keyspace(&mut self) -> Result<(), Failure> {
-        self.store_part().await?;
-        self.keyspace += 1;
-        Ok(())
-    }
-
-    /// Removes the current keyspace from the backup, and goes on with the next one.
+    /// Removes the current keyspace from the backup.
     pub(super) fn leave_out_keyspace(&mut self) {
         self.manifest.keyspaces.remove(self.keyspace);
-        (self.part, self.part_bytes) = (Vec::new(), 0);
+        self.parts.remove(self.keyspace);
     }
 
     /// Makes the backup a finished one, after its last keyspace.
     pub(super) async fn publish(mut self, now: WallTime) -> Result<Manifest, Failure> {
+        self.store_parts().await?;
         let catalog = match &self.manifest.parent {
             Some(parent) => Catalog::read(self.repository, Some(parent)).await?,
             None => Catalog::of_files(self.repository).await?,
@@ -141,16 +144,21 @@ impl<'a> BackupWriter<'a> {
         Ok(self.manifest)
     }
 
-    async fn store_part(&mut self) -> Result<(), Failure> {
-        if self.part.is_empty() {
+    /// Stores the open parts. A checkpoint names their frames, so it must follow all of them.
+    pub(super) async fn store_parts(&mut self) -> Result<(), Failure> {
+        if self.part_bytes == 0 {
             return Ok(());
         }
-        let saved = &mut self.manifest.keyspaces[self.keyspace];
-        let path = format!("{PARTS}/{:06}/{}.{}.ndjson.zst", self.manifest.id.number, saved.name, unique_name()?);
-        let part = Part { path, stored_bytes: self.part.len() as u64, blake3: blake3::hash(&self.part).to_string() };
-        self.repository.put(&part.path, take(&mut self.part)).await?;
-        (self.part_bytes, self.unnoted_bytes) = (0, self.unnoted_bytes + part.stored_bytes);
-        saved.parts.push(part);
+        let keyspaces = self.manifest.keyspaces.iter_mut().zip(&mut self.parts);
+        for (saved, bytes) in keyspaces.filter(|(_, bytes)| !bytes.is_empty()) {
+            let path = format!("{PARTS}/{:06}/{}.{}.ndjson.zst", self.manifest.id.number, saved.name, unique_name()?);
+            let part = Part { path, stored_bytes: bytes.len() as u64, blake3: blake3::hash(bytes).to_string() };
+            // The bytes stay until they are stored: the backup goes on if a dropped keyspace cancels this call.
+            self.repository.put(&part.path, bytes.clone()).await?;
+            (*bytes, self.unnoted_bytes) = (Vec::new(), self.unnoted_bytes + part.stored_bytes);
+            saved.parts.push(part);
+        }
+        self.part_bytes = 0;
 
         // A checkpoint grows with the backup, so large ones are stored less often.
         let cost = self.manifest.stored_bytes.saturating_sub(CHEAP_CHECKPOINT_BYTES);

@@ -51,6 +51,9 @@ impl Store {
         if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
             self.progress.ingest(first.lsn, last.lsn);
         }
+        for row in &*rows {
+            self.intents.raise(&row.key, row.lsn);
+        }
         self.watches.ingest(&rows);
         self.renew_leases(out);
         let lww = Arc::clone(&self.rules.lww);

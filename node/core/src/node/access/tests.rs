@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use shoal_protocol::access::{Grant, Proof};
 use shoal_protocol::address::Place;
-use shoal_protocol::backup::BackupRequest;
+use shoal_protocol::backup::{BackupRequest, PauseCommand};
 use shoal_protocol::client::{
     BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
 };
@@ -136,7 +136,8 @@ fn after_cluster(last: &ClusterRequest) -> Option<ClusterRequest> {
         ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
         ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
         ClusterRequest::SetRepairRate(_) => ClusterRequest::RecordBackup(WallTime(1)),
-        ClusterRequest::RecordBackup(_) => ClusterRequest::Quotas(QuotaRequest::List),
+        ClusterRequest::RecordBackup(_) => ClusterRequest::PauseTransactions { keyspaces: vec![KeyspaceName::new("app").unwrap()], command: PauseCommand::Resume },
+        ClusterRequest::PauseTransactions { .. } => ClusterRequest::Quotas(QuotaRequest::List),
         ClusterRequest::Quotas(QuotaRequest::List) => {
             ClusterRequest::Quotas(QuotaRequest::Set { scope: "app".parse().unwrap(), bytes: None })
         }
