@@ -396,7 +396,7 @@ impl Engine {
     }
 
     /// Sends a request about the cluster that can be repeated like a read.
-    fn ask_cluster(&self, request: ClusterRequest) -> impl Future<Output = Result<ClientResponse, Error>> {
+    pub(super) fn ask_cluster(&self, request: ClusterRequest) -> impl Future<Output = Result<ClientResponse, Error>> {
         self.cluster_request(ClientRequest::Cluster(request), Repeat::Reads)
     }
 

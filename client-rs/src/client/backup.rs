@@ -134,7 +134,11 @@ impl PartitionReader {
         page.rows.pop().map(|row| self.scan(position).row(row)).transpose()
     }
 
-    async fn list(&self, request: fn(ListChanges) -> BackupRequest, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, Error> {
+    async fn list(
+        &self,
+        request: fn(ListChanges) -> BackupRequest,
+        after: Option<Vec<FeedPosition>>,
+    ) -> Result<ChangedKeys, Error> {
         let list = ListChanges { keyspace: self.keyspace, partition: self.partition, after, r: self.r };
         let response = self.send(request(list)).await?;
         if let ClientResponse::ChangedKeys(page) = response { Ok(page) } else { Err(not_a("list of keys")) }

@@ -122,7 +122,8 @@ impl Versioned {
         }
 
         let ledger = Value {
-            content_type: ContentType::new(if ledger.intent.is_some() { INTENT_LEDGER } else { LEDGER }).expect("the name is short"),
+            content_type: ContentType::new(if ledger.intent.is_some() { INTENT_LEDGER } else { LEDGER })
+                .expect("the name is short"),
             bytes: codec::encode(ledger).freeze(),
             expires_at: Some(WallTime(0)),
         };
@@ -170,7 +171,7 @@ impl Object {
     /// Returns whether this is a key of a consistent keyspace that has an intent.
     #[must_use]
     pub fn has_intent(&self) -> bool {
-        self.body.register.iter().any(|(dot, entry)| is_ledger(dot) && entry.value.content_type.as_str() == INTENT_LEDGER)
+        self.body.register.iter().any(|(dot, entry)| is_ledger(dot) && entry.value.content_type.name() == INTENT_LEDGER)
     }
 
     /// Returns whether this is a key of a consistent keyspace that has a ledger and no value.

@@ -36,7 +36,9 @@ async fn a_listing_that_loses_a_replica_begins_again_and_reads_are_pinned_to_the
     for (_, request) in cluster.log() {
         let Data(DataRequest::Backup(request)) = request else { continue };
         match *request {
-            BackupRequest::Changes(list) | BackupRequest::CheckIntents(list) => cursors.extend(list.after.map(|after| after[0].lsn.0)),
+            BackupRequest::Changes(list) | BackupRequest::CheckIntents(list) => {
+                cursors.extend(list.after.map(|after| after[0].lsn.0))
+            }
             BackupRequest::Scan { pinned, .. } | BackupRequest::Get { pinned, .. } => pins.push(pinned),
         }
     }

@@ -69,7 +69,9 @@ impl Principal {
         let rights = &self.rights;
         match request {
             // Users and anonymous callers are untrusted. These requests describe the nodes, and most load them all.
-            ClientRequest::Cluster(ClusterRequest::Status | ClusterRequest::Explain { .. } | ClusterRequest::PauseTransactions { .. })
+            ClientRequest::Cluster(
+                ClusterRequest::Status | ClusterRequest::Explain { .. } | ClusterRequest::PauseTransactions { .. },
+            )
             | ClientRequest::Keyspace(KeyspaceRequest::Indexes { request: IndexRequest::List, .. })
                 if rights.policy().is_some() =>
             {

@@ -62,7 +62,12 @@ const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     } else if matches!(
         request,
         ClientRequest::Cluster(
-            Layouts | MemberViews | Repair | ClusterRequest::Regions(_) | ClusterRequest::PauseTransactions { .. } | ClusterRequest::Quotas(QuotaRequest::List)
+            Layouts
+                | MemberViews
+                | Repair
+                | ClusterRequest::Regions(_)
+                | ClusterRequest::PauseTransactions { .. }
+                | ClusterRequest::Quotas(QuotaRequest::List)
         )
     ) {
         Some(REPORT_INTERVAL)

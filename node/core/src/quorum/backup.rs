@@ -88,8 +88,8 @@ impl ChangeListing {
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         let now = cx.cluster.now.instant;
         if !self.is_check {
-        self.patient_until = now + cx.deadline.since(now) / 2;
-}
+            self.patient_until = now + cx.deadline.since(now) / 2;
+        }
         self.woken(cx)
     }
 

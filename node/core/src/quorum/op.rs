@@ -63,7 +63,9 @@ impl Op {
             DataRequest::Watch(watch) => Watch::new(cluster, watch).map(|watch| Self::Watch(Box::new(watch))),
             DataRequest::Backup(request) => Ok(match *request {
                 BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(cluster, list)?)),
-                BackupRequest::CheckIntents(list) => Self::Changes(Box::new(ChangeListing::new(cluster, list)?.into_check())),
+                BackupRequest::CheckIntents(list) => {
+                    Self::Changes(Box::new(ChangeListing::new(cluster, list)?.into_check()))
+                }
                 BackupRequest::Scan { scan, pinned } => {
                     Self::Scan(Box::new(ScanPages::of_scan(cluster, scan, Some(pinned))?))
                 }

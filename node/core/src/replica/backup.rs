@@ -23,8 +23,10 @@ pub(super) struct KeysRequest<T> {
 impl<T: Clone> Replica<T> {
     pub(super) fn list_changes(&mut self, cx: RequestContext<'_, T>, request: PeerChanges) {
         let RequestContext { from, partition, tenant, out, .. } = cx;
-        let respond = |to, next| {
-            ReplicaEffect::ChangedKeys { to, partition, found: FeedKeys { keys: Vec::new(), next, finished: true } }
+        let respond = |to, next| ReplicaEffect::ChangedKeys {
+            to,
+            partition,
+            found: FeedKeys { keys: Vec::new(), next, finished: true },
         };
         let after = match request.query {
             FeedQuery::KeysAfter(after) => after,

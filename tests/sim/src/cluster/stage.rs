@@ -2,6 +2,7 @@
 //!
 //! Units: virtual time.
 
+mod overlapping;
 mod regions;
 
 use std::time::Duration;
@@ -11,8 +12,8 @@ use shoal_client::session::{Intent, Session};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceKind, KeyspaceLayout,
-    KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode, Status,
+    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceKind, KeyspaceLayout, KeyspaceRequest,
+    KeyspaceSpec, Operate, QuorumMode, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, RoleChange};
 use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
@@ -31,7 +32,7 @@ use super::disk::SimDisk;
 use super::faults::Act;
 use super::paper::{is_at_rest, quiet_with};
 use super::sweeps::place;
-use super::world::{ClientMessage, Outcome as Ending};
+use super::world::Outcome as Ending;
 use crate::days::{Cluster, Outcome};
 
 /// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they ask for.
@@ -179,9 +180,7 @@ impl Stage {
 
     /// Sends a request for data once, and lets a tenth of a second pass. `finish` takes the returned attempt.
     pub fn begin(&mut self, node: usize, request: DataRequest) -> u64 {
-        let grant = self.0.grant(node, DEADLINE).and_then(Result::ok).expect("the node grants a session");
-        let call = ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request: ClientRequest::Data(request) };
-        let attempt = self.0.send(node, ClientMessage::Call(grant, Box::new(call)));
+        let attempt = self.send_in_background(node, ClientRequest::Data(request));
         self.0.run_for(Duration::from_millis(100));
         attempt
     }

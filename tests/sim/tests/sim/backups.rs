@@ -1,5 +1,7 @@
 //! Incremental backups have every write that was acknowledged before they began. All times are virtual.
 
+mod transactions;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -80,22 +82,8 @@ impl BackedUp {
         let pinned: Vec<NodeId> = self.positions.iter().map(|at| at.node).collect();
 
         if is_whole {
-            let (scope, prefix) = (ScanScope::Partition(0), Bytes::new());
-            let scan = Scan {
-                keyspace,
-                scope,
-                prefix,
-                cursor: None,
-                reverse: false,
-                limit: 99,
-                values: true,
-                r: None,
-                from: None,
-                to: None,
-                level: None,
-            };
             self.saved.clear();
-            self.save(BackupRequest::Scan { scan, pinned });
+            self.save(BackupRequest::Scan { scan: scan_of(keyspace, 0), pinned });
             return None;
         }
         assert!(changes.finished);
@@ -130,6 +118,23 @@ impl BackedUp {
 
     fn place(&self, key: usize) -> Place {
         Stage::place(self.keyspace, self.keys[key])
+    }
+}
+
+fn scan_of(keyspace: KeyspaceId, partition: u16) -> Scan {
+    let (scope, prefix) = (ScanScope::Partition(partition), Bytes::new());
+    Scan {
+        keyspace,
+        scope,
+        prefix,
+        cursor: None,
+        reverse: false,
+        limit: 99,
+        values: true,
+        r: None,
+        from: None,
+        to: None,
+        level: None,
     }
 }
 

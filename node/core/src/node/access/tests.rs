@@ -136,7 +136,10 @@ fn after_cluster(last: &ClusterRequest) -> Option<ClusterRequest> {
         ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
         ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
         ClusterRequest::SetRepairRate(_) => ClusterRequest::RecordBackup(WallTime(1)),
-        ClusterRequest::RecordBackup(_) => ClusterRequest::PauseTransactions { keyspaces: vec![KeyspaceName::new("app").unwrap()], command: PauseCommand::Resume },
+        ClusterRequest::RecordBackup(_) => ClusterRequest::PauseTransactions {
+            keyspaces: vec![KeyspaceName::new("app").unwrap()],
+            command: PauseCommand::Resume,
+        },
         ClusterRequest::PauseTransactions { .. } => ClusterRequest::Quotas(QuotaRequest::List),
         ClusterRequest::Quotas(QuotaRequest::List) => {
             ClusterRequest::Quotas(QuotaRequest::Set { scope: "app".parse().unwrap(), bytes: None })

@@ -52,7 +52,8 @@ pub(super) async fn complete(backup: &RunningBackup<'_>, chosen: &[KeyspaceInfo]
 
     let names: Vec<_> = passes.stale().map(|keyspace| format!("`{}`", keyspace.info.name)).collect();
     let (names, seconds) = (names.join(", "), PAUSE_MAX.as_secs());
-    let message = format!("cannot save whole transactions of {names} within a pause of {seconds} s; no backup was added");
+    let message =
+        format!("cannot save whole transactions of {names} within a pause of {seconds} s; no backup was added");
     Err(Failure::new(BACKUP, message).hint(HINT))
 }
 
@@ -94,7 +95,8 @@ impl<'a> FinalPasses<'a, '_> {
         }
         self.is_paused = false;
 
-        let is_resumed = began.elapsed() < PAUSE_MAX && client.pause_transactions(names, PauseCommand::Resume).await.is_ok();
+        let is_resumed =
+            began.elapsed() < PAUSE_MAX && client.pause_transactions(names, PauseCommand::Resume).await.is_ok();
         let paused = if is_resumed { began.elapsed().min(PAUSE_MAX) } else { PAUSE_MAX };
         note(format_args!("note: paused new transactions for {} ms", paused.as_millis()));
         is_whole
@@ -145,7 +147,10 @@ async fn warn_of_new_keyspaces(backup: &RunningBackup<'_>, chosen: &[KeyspaceInf
     }
     for info in backup.client.list_keyspaces().await.unwrap_or_default() {
         if info.spec.kind.has_votes() && chosen.iter().all(|saved| saved.id != info.id) {
-            note(format_args!("warning: `{}` is newer than this backup, which lacks its part of transactions", info.name));
+            note(format_args!(
+                "warning: `{}` is newer than this backup, which lacks its part of transactions",
+                info.name
+            ));
         }
     }
 }

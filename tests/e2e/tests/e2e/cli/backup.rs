@@ -67,6 +67,39 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
 }
 
 #[test]
+fn transfers_during_backups_keep_their_total_in_a_restore() {
+    let dev = Dev::start_one();
+    let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>());
+    let transfer = |n: u32| {
+        let (from, to) = (format!("core/{}/balance", n % 5), format!("savings/{}/balance", n % 3));
+        let actions = serde_json::json!([{"at": from, "add": -1}, {"at": to, "add": 1}]).to_string();
+        dev.place.run_with(&["transaction", "-"], actions.as_bytes())
+    };
+    run("keyspace create savings --consistent --n 1").ok();
+    run("backup init backup").ok();
+    transfer(0).ok();
+
+    for kind in ["full", "incremental"] {
+        std::thread::scope(|scope| {
+            let backup = scope.spawn(|| run("backup create backup --jobs 32 --keyspace core --keyspace savings").ok());
+            for n in (0..10_000).take_while(|_| !backup.is_finished()) {
+                drop(transfer(n));
+            }
+        });
+        let [taken, given] = ["core", "savings"].map(|keyspace| {
+            run(&format!("restore backup --keyspace {keyspace} --into {keyspace}-{kind}")).ok();
+            let balance =
+                |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap()["values"][0]["json"].as_i64();
+            exported(&dev, &format!("{keyspace}-{kind}")).iter().map(balance).sum::<Option<i64>>().unwrap()
+        });
+        assert!(given > 1 && taken == -given, "{kind}: {taken} and {given}");
+    }
+
+    run("backup create backup --jobs 32 --keyspace core --keyspace savings --allow-partial-transactions").ok();
+    assert!(run("backup export backup core").err.contains("--allow-partial-transactions"));
+}
+
+#[test]
 fn only_a_backup_of_all_keyspaces_counts_as_the_last_backup() {
     let dev = Dev::start_one();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
