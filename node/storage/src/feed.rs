@@ -8,6 +8,7 @@
 //! misses nothing. (A page of keys goes on to `Store::feed_end`.) Below `floor`, entries were removed, and the reader must compare digests instead.
 
 mod hidden;
+pub(crate) mod intents;
 pub(crate) mod watching;
 
 use std::collections::BTreeMap;
