@@ -198,17 +198,6 @@ impl<T: Copy> Coordinator<T> {
         &self.metrics
     }
 
-    /// Returns the collections that the clients of these coordinators ask for most, the hottest first.
-    #[must_use]
-    pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
-        HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
-    }
-
-    /// Returns the keys and collections that get so many of the requests at present that the status warns.
-    pub(crate) fn hot_spots(all: &[&Self], now: Instant) -> Vec<HotCollection> {
-        HotCollections::sum(all.iter().map(|one| &one.hot)).hot_spots(now)
-    }
-
     /// Returns the next request to send to a replica.
     pub fn poll_request(&mut self) -> Option<OutgoingRequest<T>> {
         self.unsent.pop_front()

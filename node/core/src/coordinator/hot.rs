@@ -14,6 +14,8 @@ use bytes::Bytes;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::Instant;
 
+use super::Coordinator;
+
 /// A collection and its share of the requests that this node coordinates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotCollection {
@@ -50,6 +52,19 @@ struct WindowCounts {
     index: u64,
     current: u64,
     previous: u64,
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Returns the collections that the clients of these coordinators ask for most, the hottest first.
+    #[must_use]
+    pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
+        HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
+    }
+
+    /// Returns the keys and collections that get so many of the requests at present that the status warns.
+    pub(crate) fn hot_spots(all: &[&Self], now: Instant) -> Vec<HotCollection> {
+        HotCollections::sum(all.iter().map(|one| &one.hot)).hot_spots(now)
+    }
 }
 
 impl WindowCounts {
