@@ -78,10 +78,8 @@ impl Watching {
     pub fn request(&self) -> DataRequest {
         let place = self.place.clone();
         match &self.stage {
-            Stage::Beginning { .. } => DataRequest::Watch(Watch { place, cursor: None, partition: None }),
-            Stage::Following { cursor } => {
-                DataRequest::Watch(Watch { place, cursor: Some(cursor.clone()), partition: None })
-            }
+            Stage::Beginning { .. } => DataRequest::Watch(Watch::new(place, None)),
+            Stage::Following { cursor } => DataRequest::Watch(Watch::new(place, Some(cursor.clone()))),
             Stage::Listing { .. } if !place.key.is_empty() => {
                 DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })
             }

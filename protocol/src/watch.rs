@@ -27,6 +27,14 @@ pub struct Watch {
     pub partition: Option<u16>,
 }
 
+impl Watch {
+    /// Asks for all changes of a key or a collection after `cursor`.
+    #[must_use]
+    pub const fn new(place: Place, cursor: Option<Bytes>) -> Self {
+        Self { place, cursor, partition: None }
+    }
+}
+
 /// The response to `Watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {

@@ -224,7 +224,7 @@ impl Stage {
 
     /// Asks node 0 for the changes of a key after `cursor`.
     pub fn watch(&mut self, keyspace: KeyspaceId, key: u32, cursor: Option<Bytes>) -> Changes {
-        let watch = Watch { place: place(keyspace, key), cursor, partition: None };
+        let watch = Watch::new(place(keyspace, key), cursor);
         let response = self.response_to(0, &ClientRequest::Data(DataRequest::Watch(watch)));
         let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?} to a watch") };
         changes

@@ -171,7 +171,7 @@ fn the_poll_of_two_subjects_counts_for_neither_and_ends_after_its_last_watch() {
     let users = ["ada", "bob"].map(|subject| Tenant::named("app", Some(subject)));
     for user in users {
         let place = Place { key: Bytes::new(), ..place() };
-        let watch = DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor: cursor.clone(), partition: None });
+        let watch = DataRequest::Watch(shoal_protocol::watch::Watch::new(place, cursor.clone()));
         let call = Call { account: scene.coordinator.budget.account(user), ..scene.call(watch) };
         scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
         scene.exchange();
@@ -204,7 +204,7 @@ fn a_receipt_of_another_collection_shows_none_of_its_rows() {
     let marks: BTreeMap<_, _> = (1..=3).map(|node| (NodeId(node), (mark(10), true))).collect();
     let own = shoal_protocol::codec::encode(&(1, place.row_hash(), marks));
     let cursor = Some([&stolen[..shoal_protocol::watch::RECEIPT_BYTES], &own[..]].concat().into());
-    scene.start(DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor, partition: None }));
+    scene.start(DataRequest::Watch(shoal_protocol::watch::Watch::new(place, cursor)));
     assert_eq!(scene.watches.results, []);
 }
 
@@ -273,7 +273,7 @@ fn watches_that_have_ended_leave_no_more_polls_than_their_quota() {
         for number in 0..5 {
             let place = Place { collection: format!("c{number}").into(), key: Bytes::new(), ..place() };
             let cursor = Some(shoal_protocol::codec::encode(&(1, place.row_hash(), &marks)).freeze());
-            let watch = DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor, partition: None });
+            let watch = DataRequest::Watch(shoal_protocol::watch::Watch::new(place, cursor));
             let call = Call { account: account.clone(), ..scene.call(watch) };
             scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
             assert_eq!(scene.exchange(), []);

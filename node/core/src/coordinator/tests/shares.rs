@@ -244,12 +244,12 @@ fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on()
         scene.start_all();
         scene.refusal()
     };
-    let new = watch::Watch { place: Place { key: Bytes::new(), ..place() }, cursor: None, partition: None };
+    let new = watch::Watch::new(Place { key: Bytes::new(), ..place() }, None);
     let old = watch::Watch { cursor, ..new.clone() };
     let place = Place { collection: Bytes::new(), ..new.place.clone() };
 
     assert_eq!(refusal("hog", WATCHES_MAX - 1, &old), "");
-    assert_eq!(refusal("hog", 1, &watch::Watch { place, cursor: None, partition: Some(0) }), "limit");
+    assert_eq!(refusal("hog", 1, &watch::Watch { partition: Some(0), ..watch::Watch::new(place, None) }), "limit");
     assert_eq!([refusal("hog", 1, &new), refusal("hog", 1, &new)], ["", "limit"]);
     assert_eq!([refusal("hog", WATCHES_MAX, &old), refusal("hog", 1, &old)], ["", "limit"]);
     assert_eq!([refusal("bob", 1, &new), refusal("bob", 1, &old)], ["", ""]);
@@ -325,7 +325,7 @@ fn an_expired_batch_leaves_no_items_behind_an_older_request() {
 fn a_collection_name_above_the_limit_is_not_remembered() {
     let mut scene = Scene::new();
     let place = Place { collection: vec![b'c'; 1 << 20].into(), ..place() };
-    scene.start(DataRequest::Watch(watch::Watch { place, cursor: None, partition: None }));
+    scene.start(DataRequest::Watch(watch::Watch::new(place, None)));
     assert_eq!(scene.refusal(), "limit");
     assert!(Coordinator::hottest(&[&scene.coordinator]).is_empty());
 }

@@ -11,7 +11,7 @@ impl Scene {
     /// Asks for the changes after a cursor.
     pub(super) fn watch(&mut self, cursor: Option<Bytes>) {
         let place = Place { key: Bytes::new(), ..place() };
-        self.start(DataRequest::Watch(watch::Watch { place, cursor, partition: None }));
+        self.start(DataRequest::Watch(watch::Watch::new(place, cursor)));
     }
 
     /// Returns a cursor with the mark 10 for every replica.
@@ -153,7 +153,7 @@ fn a_cursor_of_another_place_and_damaged_ones_are_refused() {
     let cursor = Scene::new().cursor();
     let elsewhere = Place { collection: "other".into(), key: Bytes::new(), ..place() };
     for (place, cursor) in [(elsewhere, cursor), (place(), Some(Bytes::from_static(b"x")))] {
-        assert_eq!(refused(DataRequest::Watch(watch::Watch { place, cursor, partition: None })), "bad_request");
+        assert_eq!(refused(DataRequest::Watch(watch::Watch::new(place, cursor))), "bad_request");
     }
 }
 
@@ -210,7 +210,7 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
     let mut scene = Scene::new();
     let watch = |cursor| {
         let place = Place { collection: Bytes::new(), key: Bytes::new(), ..place() };
-        DataRequest::Watch(watch::Watch { place, cursor, partition: Some(7) })
+        DataRequest::Watch(watch::Watch { partition: Some(7), ..watch::Watch::new(place, cursor) })
     };
     scene.start(watch(None));
     for node in 1..=3 {

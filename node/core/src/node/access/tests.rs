@@ -79,7 +79,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         DataRequest::Scan(Scan { scope: ScanScope::Partition(_), .. }) => {
             DataRequest::Scan(scan(place.keyspace, ScanScope::Collection(place.collection)))
         }
-        DataRequest::Scan(_) => DataRequest::Watch(Watch { place, cursor: None, partition: None }),
+        DataRequest::Scan(_) => DataRequest::Watch(Watch::new(place, None)),
         DataRequest::Watch(_) => {
             let operation = Operation::CounterAdd { by: 1 };
             DataRequest::OperateOnCopy(OperateOnCopy {

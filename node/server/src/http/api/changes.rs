@@ -73,7 +73,7 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     let (is_whole, is_new) = (collection.is_none(), from == WatchFrom::Current);
     let place = Place { keyspace: info.id, collection: collection.unwrap_or_default(), key: Bytes::new() };
-    check(&caller, Watch { place: place.clone(), cursor: None, partition: is_whole.then_some(0) }, is_new).await?;
+    check(&caller, Watch { partition: is_whole.then_some(0), ..Watch::new(place.clone(), None) }, is_new).await?;
     let account = caller.authorize(None).await?;
     let caller = Arc::new(caller);
     let watcher = Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, from).map_err(Problem::request)?;

@@ -152,7 +152,7 @@ impl Dataset {
             RequestKind::RemoteRead => read(self.remote((task + round) % REMOTE_COUNT)),
             RequestKind::Watch => {
                 let place = Place { key: Bytes::new(), ..self.row(0) };
-                data(DataRequest::Watch(Watch { place, cursor: occasion.cursor.clone(), partition: None }))
+                data(DataRequest::Watch(Watch::new(place, occasion.cursor.clone())))
             }
             RequestKind::WatchedWrite => self.put(self.row(task), SMALL_BYTES, occasion),
             RequestKind::Report => ClientRequest::Cluster(match task % 6 {

@@ -130,7 +130,7 @@ impl Guest {
         let request = match (slot, teams.world().dice.below(12)) {
             (0, _) => return (self.change_at <= teams.world().now).then(|| self.next_change(teams.world())),
             (1, 0..6) => {
-                let watch = Watch { place: teams.place(self.group, ""), cursor: self.cursor.clone(), partition: None };
+                let watch = Watch::new(teams.place(self.group, ""), self.cursor.clone());
                 ClientRequest::Data(DataRequest::Watch(watch))
             }
             (_, 0 | 1) => read(place),

@@ -26,8 +26,7 @@ fn cut_off_node_0(teams: &mut Teams) {
 
 fn open_watch(teams: &mut Teams, user: usize, group: GroupId) -> u64 {
     let place = teams.place(group, "");
-    let watch =
-        |cursor| ClientRequest::Data(DataRequest::Watch(Watch { place: place.clone(), cursor, partition: None }));
+    let watch = |cursor| ClientRequest::Data(DataRequest::Watch(Watch::new(place.clone(), cursor)));
     let Ok(ClientResponse::Changes(first)) = teams.call(user, 0, watch(None)) else {
         panic!("the watch does not begin")
     };
@@ -55,7 +54,7 @@ fn every_kind_of_request_follows_the_role_and_ends_with_it() {
             level: None,
         };
         let find = DataRequest::Find(Box::new(Find { scan: scan.clone(), query: Default::default(), count: false }));
-        let watch = DataRequest::Watch(Watch { place: place.clone(), cursor: None, partition: None });
+        let watch = DataRequest::Watch(Watch::new(place.clone(), None));
         let reads =
             [DataRequest::Get(local_get(place.clone())), DataRequest::Scan(scan), find, watch].map(ClientRequest::Data);
 

@@ -64,7 +64,7 @@ impl Inventory {
             let whole = (place(keyspace, &Bytes::new(), ""), Some(partition(&OWN.into())));
             let parts = collections.iter().flat_map(|name| ["", "k"].map(|key| (place(keyspace, name, key), None)));
             for (place, partition) in parts.chain([whole]) {
-                let watch = Watch { place, cursor: None, partition };
+                let watch = Watch { partition, ..Watch::new(place, None) };
                 let response = send_request(operator, ClientRequest::Data(DataRequest::Watch(watch.clone()))).await;
                 let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?}") };
                 watches.push(Watch { cursor: changes.cursor, ..watch });

@@ -141,8 +141,7 @@ async fn a_changed_policy_reaches_open_connections_and_watches() {
 
     let mut watcher = Caller::client(site.address).await;
     let place = Place { key: "".into(), ..site.place("news") };
-    let watch =
-        |cursor| ClientRequest::Data(DataRequest::Watch(Watch { place: place.clone(), cursor, partition: None }));
+    let watch = |cursor| ClientRequest::Data(DataRequest::Watch(Watch::new(place.clone(), cursor)));
     // The same policy again ends no connection.
     site.publish(&["read:app/news"]).await;
     watcher.send_request(1, watch(None)).await;
