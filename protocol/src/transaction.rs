@@ -10,7 +10,9 @@ mod steps;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::state::{AttemptId, IntentName, PendingWrite, PreparedKey, RecordState, TransactionRecord, WriteIntent};
+pub use self::state::{
+    AttemptId, AttemptTimeouts, IntentName, PendingWrite, PreparedKey, RecordState, TransactionRecord, WriteIntent,
+};
 pub use self::steps::{StepResult, TransactionStep, intent_patience, intent_wait};
 use crate::address::Place;
 use crate::codec;
@@ -145,11 +147,18 @@ impl Transaction {
     /// Nothing that can change between two repetitions may count here, or the transaction would get two records.
     #[must_use]
     pub fn anchor(&self, replicas_count: impl Fn(KeyspaceId) -> u8) -> Option<&Place> {
+        let salt = (self.idempotency_key.slot & ANCHOR_SLOT_BITS).reverse_bits();
         let anchor = self.actions.iter().max_by_key(|action| {
             let is_new = matches!(action.kind, ActionKind::Write(Change::Put { condition: Condition::Absent, .. }));
-            (replicas_count(action.place.keyspace), is_new, action.place.row_hash() ^ self.idempotency_key.slot)
+            (replicas_count(action.place.keyspace), is_new, action.place.row_hash() ^ salt)
         });
         anchor.map(|action| &action.place)
+    }
+
+    /// Returns the slot for the idempotency key that replaces a refused one. It leads to the same anchor, whose stamp it gets.
+    #[must_use]
+    pub const fn next_slot(refused: u64, random: u64) -> u64 {
+        (refused & ANCHOR_SLOT_BITS) | (random & !ANCHOR_SLOT_BITS)
     }
 
     /// Returns a hash that tells this transaction from another one with the same idempotency key. It leaves out the times of
@@ -191,6 +200,8 @@ impl ActionKind {
 pub const ACTIONS_COUNT_MAX: usize = 100;
 /// Most bytes that a transaction sends, and most that its gets return.
 pub const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+/// The bits of a slot that choose the anchor.
+const ANCHOR_SLOT_BITS: u64 = 0xffff;
 
 #[cfg(test)]
 mod tests {
@@ -228,6 +239,20 @@ mod tests {
         let mixed = transaction(vec![ActionKind::Get, create(Value::json("1")), ActionKind::Get]);
         assert_eq!(mixed.anchor(|_| 3), Some(&mixed.actions[1].place));
         assert_eq!(mixed.anchor(|id| if id.0 == 0 { 5 } else { 3 }), Some(&mixed.actions[0].place));
+    }
+
+    #[test]
+    fn small_slots_spread_the_anchors_and_a_replaced_slot_keeps_its_own() {
+        let mut gets = transaction(vec![ActionKind::Get; 8]);
+        for (index, action) in gets.actions.iter_mut().enumerate() {
+            action.place.key = index.to_string().into();
+        }
+        let mut anchor = |slot| {
+            gets.idempotency_key.slot = slot;
+            gets.anchor(|_| 3).cloned()
+        };
+        assert!((1..64).any(|slot| anchor(slot) != anchor(0)));
+        assert!((0..64).all(|slot| anchor(slot) == anchor(Transaction::next_slot(slot, !slot))));
     }
 
     #[test]

@@ -60,6 +60,7 @@ pub use crate::task::Call;
 pub(crate) use crate::task::groups::GroupCall;
 use crate::task::groups::gate::GroupGate;
 use crate::task::pauses::TransactionPauses;
+use crate::task::transaction::UNAWAITED;
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
@@ -281,16 +282,15 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
-    /// client, because their missing acks must be noted for handoff.
+    /// client, because their missing acks must be noted for handoff. So do transactions, whose intents would block others.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
         for permit in self.permits_of(&is_gone) {
             self.shedding.end(now, permit, PermitEnd::ClientGone);
         }
-        let tasks = self.tasks.select(|_, running| is_gone(running.reply.caller));
-        for id in tasks.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.remove_task(now, id);
-        }
-        self.queued.calls.extract_if(|pending| is_gone(pending.reply.caller));
+        let kept = self.forget_tasks(now, &is_gone);
+        let goes_on =
+            |origin: Origin| matches!(origin, Origin::Task { id, index } if index == UNAWAITED || kept.contains(&id));
+        self.queued.calls.extract_if(|pending| is_gone(pending.reply.caller) && !goes_on(pending.reply.origin));
         for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
                 Some(RunningOp { op: Op::Write(write), origin, reservation, .. }) => {
@@ -298,6 +298,7 @@ impl<T: Copy> Coordinator<T> {
                     // Until now, the client's connection has counted these bytes.
                     reservation.set(OP_BYTES + write.payload_bytes());
                 }
+                Some(entry) if entry.origin.is_some_and(goes_on) => {}
                 Some(_) | None => self.remove(now, id),
             }
         }

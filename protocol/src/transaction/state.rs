@@ -50,6 +50,20 @@ pub struct PendingWrite {
 #[serde(transparent)]
 pub struct AttemptId(pub u64);
 
+/// How long a coordinator asks others to leave its attempt alone. Each counts from the moment at which it has found the attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptTimeouts {
+    /// For blocked requests, if it is above `intent_patience`. It grows with each abort, so that a slow transaction gets through.
+    pub blocking_ms: u64,
+    /// For recovery: the time until the coordinator's deadline.
+    pub recovery_ms: u64,
+}
+
+impl AttemptTimeouts {
+    /// Asks for no more than the usual patience.
+    pub const NONE: Self = Self { blocking_ms: 0, recovery_ms: 0 };
+}
+
 /// The one place at which a transaction is decided. An aborted attempt leaves none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionRecord {
@@ -71,6 +85,8 @@ pub enum RecordState {
         attempt: AttemptId,
         /// As in its `Begin`.
         coordinator: u64,
+        /// As in its `Begin`.
+        timeouts: AttemptTimeouts,
     },
     /// The transaction has taken effect. Some keys may still have their intents.
     #[serde(rename = "C")]

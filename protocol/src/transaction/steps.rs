@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ActionKind, ActionResult, AttemptId, IntentName, PreparedKey, RecordState, UnmetAction};
+use super::{ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, PreparedKey, RecordState, UnmetAction};
 use crate::address::Place;
 use crate::conditional::{Stamp, Unmet, Version};
 use crate::distance::Distance;
@@ -26,6 +26,8 @@ pub enum TransactionStep {
         coordinator: u64,
         /// The attempt of another coordinator that has taken too long.
         over: Option<AttemptId>,
+        /// When others may abort the new attempt.
+        timeouts: AttemptTimeouts,
     },
     /// Store an intent, unless the key has one of this attempt. Result: `Prepared`, `Unmet` or `Blocked`.
     Prepare {

@@ -25,6 +25,8 @@ pub(super) enum Origin {
     Task { id: OpId, index: usize },
     /// To the node in another region whose `Relay` request has this number.
     Relay(u64),
+    /// Nowhere: this is a transaction whose client has gone.
+    Detached,
 }
 
 /// The place that is reserved for the response to a request.
@@ -148,8 +150,8 @@ impl<T: Copy> Coordinator<T> {
                 }
                 out.push(Effect::Respond { to: caller, result, reservation });
             }
-            // The acks were sent when the write ended, before any read that follows it.
-            Origin::Relay(_) => {}
+            // The acks of a relay were sent when the write ended, before any read that follows it.
+            Origin::Relay(_) | Origin::Detached => {}
             Origin::Task { id, index } if self.ops.get(&id).is_some() => {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a task that ends takes its watch with it, because that could wait for minutes. Its other requests run to their end.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::Tenant;
@@ -140,6 +140,29 @@ impl<T: Copy> Coordinator<T> {
         Some(reply)
     }
 
+    /// Ends the tasks of clients that have gone. Returns those that go on: transactions that have begun, and their own tasks.
+    pub(super) fn forget_tasks(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) -> BTreeSet<OpId> {
+        let selected = self.tasks.select(|_, running| is_gone(running.reply.caller));
+        // A task has a greater id than the one that has started it.
+        let ids: BTreeSet<OpId> = selected.into_iter().map(|(id, _)| *id).collect();
+        let mut kept = BTreeSet::new();
+        for id in ids {
+            let Some(RunningTask { reply, task, .. }) = self.tasks.get_mut(&id) else { continue };
+            if let Task::Transaction(transaction) = task
+                && let Some(bytes) = transaction.detach(now)
+            {
+                reply.origin = Origin::Detached;
+                reply.reservation.set(bytes);
+                kept.insert(id);
+            } else if reply.origin.task().is_some_and(|parent| kept.contains(&parent)) {
+                kept.insert(id);
+            } else {
+                self.remove_task(now, id);
+            }
+        }
+        kept
+    }
+
     /// Handles some of the timers of tasks, of the gate and of shared polls that are due.
     pub(super) fn wake_tasks(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         for _ in 0..TASKS_PER_TICK {
@@ -183,7 +206,12 @@ impl<T: Copy> Coordinator<T> {
         records: Vec<TransactionRecord>,
     ) {
         if self.recovering.len() < RECOVERIES_COUNT_MAX && self.recovering.insert(place.clone()) {
-            let task = Task::TransactionRecovery(Box::new(TransactionRecovery::new(place, intent, records)));
+            let task = Task::TransactionRecovery(Box::new(TransactionRecovery::new(
+                cluster.now.instant,
+                place,
+                intent,
+                records,
+            )));
             // The task begins by sleeping, so it has no effects yet.
             self.start_own_task(cluster, self.budget.account(Tenant::BACKGROUND), task, &mut Vec::new());
         }

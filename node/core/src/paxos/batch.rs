@@ -11,7 +11,7 @@ use shoal_protocol::conditional::{Change, IdempotencyKey, Stamp};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::peer::PeerResponse;
-use shoal_protocol::transaction::{StepResult, TransactionStep, intent_wait};
+use shoal_protocol::transaction::{StepResult, Transaction, TransactionStep, intent_wait};
 use shoal_storage::rules::Rule;
 
 use super::ledger::{Draft, Unapplied, record_in};
@@ -68,7 +68,11 @@ impl<T> Proposer<T> {
             Unapplied::Reused => Err(RequestError::IdempotencyKeyReused),
             Unapplied::TooManyRecords => Err(RequestError::overloaded(Resource::Requests)),
             Unapplied::IdempotencyKey { fitting: stamp } => {
-                let idempotency_key = IdempotencyKey { slot: self.rng.next_u64(), stamp };
+                let mut slot = self.rng.next_u64();
+                if matches!(write.change, Change::Step(_)) {
+                    slot = Transaction::next_slot(write.idempotency_key.slot, slot);
+                }
+                let idempotency_key = IdempotencyKey { slot, stamp };
                 Err(RequestError::IdempotencyKeyRefused { idempotency_key })
             }
         })?);

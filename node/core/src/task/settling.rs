@@ -5,6 +5,8 @@
 //! Source: docs/design/transactions.md#meeting-an-intent.
 //! Invariant: an intent is dropped only when its record can no longer commit it. Clocks decide only which attempt is aborted.
 
+use std::time::Duration;
+
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::conditional::Proposal;
@@ -69,7 +71,7 @@ impl IntentSettling {
         let intent = self.blocked.by.clone();
         if !cx.cluster.is_dropped(intent.anchor.keyspace) {
             self.send(cx, intent, TransactionStep::ReadRecord);
-        } else if self.is_overdue(cx) {
+        } else if self.is_overdue(cx, 0) {
             self.resolve(cx, intent, false);
         } else {
             // The record is gone, but the coordinator may know that it had committed.
@@ -114,7 +116,9 @@ impl IntentSettling {
 
     fn on_record(&mut self, cx: &mut TaskContext<'_>, intent: IntentName, record: Option<&RecordState>) {
         let is_plain_read = !self.is_write() && !self.blocked.waits;
-        let may_abort = intent.version == self.blocked.by.version && (self.is_older() || self.is_overdue(cx));
+        let is_overdue =
+            matches!(record, Some(RecordState::Pending { timeouts, .. }) if self.is_overdue(cx, timeouts.blocking_ms));
+        let may_abort = intent.version == self.blocked.by.version && (self.is_older() || is_overdue);
         match verdict(&intent, &self.blocked.proposal.place, record) {
             Some(false) if is_plain_read && Rule::ReadsLookAgain.is_broken() => self.respond_with_value(cx),
             Some(commits) => self.resolve(cx, intent, commits),
@@ -181,8 +185,9 @@ impl IntentSettling {
         own != other && (*arrived, own.slot) < (by.arrived, other.slot)
     }
 
-    fn is_overdue(&self, cx: &TaskContext<'_>) -> bool {
-        cx.cluster.now.instant.since(self.met_at) >= intent_patience(self.blocked.farthest)
+    fn is_overdue(&self, cx: &TaskContext<'_>, timeout_ms: u64) -> bool {
+        cx.cluster.now.instant.since(self.met_at)
+            >= intent_patience(self.blocked.farthest).max(Duration::from_millis(timeout_ms))
     }
 
     /// Returns whether a repetition would still be in flight at the deadline, which makes a write `unknown`.

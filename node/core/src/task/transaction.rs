@@ -23,6 +23,7 @@ use shoal_protocol::transaction::{
 };
 
 use self::commit::TwoPhaseCommit;
+pub(crate) use self::round::UNAWAITED;
 use self::snapshot::SnapshotRead;
 use super::{Call, RequestResult, TaskContext, TaskStep};
 use crate::quorum::size::result_bytes;
@@ -56,6 +57,14 @@ impl TransactionTask {
         if cx.reservation.grow_to(OP_BYTES) { self.advance(cx) } else { cx.respond(Err(OVERLOADED)) }
     }
 
+    /// Notes that the client has gone. If the task must go on, returns the bytes to reserve for it.
+    pub(crate) fn detach(&mut self, now: Instant) -> Option<usize> {
+        match self {
+            Self::Commit(commit) => commit.detach().then(|| OP_BYTES + commit.held_bytes()),
+            Self::Snapshot(snapshot) => snapshot.detach(now).then(|| OP_BYTES + snapshot.held_bytes()),
+        }
+    }
+
     /// Sends the first requests, or those that have waited for the timer.
     pub(super) fn advance(&mut self, cx: &mut TaskContext<'_>) {
         let end = match self {
@@ -66,7 +75,7 @@ impl TransactionTask {
     }
 
     pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
-        if index == round::UNAWAITED {
+        if index == UNAWAITED {
             return;
         }
         cx.spend(result_bytes(&result) / 16);

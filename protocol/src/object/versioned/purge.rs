@@ -58,7 +58,7 @@ mod tests {
     use crate::conditional::{IdempotencyKey, Unmet};
     use crate::id::KeyspaceId;
     use crate::object::{Purged, StoredResult, Value, merge};
-    use crate::transaction::{AttemptId, RecordState, TransactionRecord};
+    use crate::transaction::{AttemptId, AttemptTimeouts, RecordState, TransactionRecord};
 
     /// Returns a key that was deleted with the last ballot of day 5, and then changed.
     fn deleted(change: impl FnOnce(&mut Versioned)) -> Object {
@@ -73,7 +73,7 @@ mod tests {
         let idempotency_key = IdempotencyKey { slot: 1, stamp };
         let result = StoredResult { idempotency_key, digest: 0, outcome: Err(Unmet::Absent) };
         let record = |state| TransactionRecord { idempotency_key, digest: 0, state };
-        let pending = RecordState::Pending { attempt: AttemptId(1), coordinator: 1 };
+        let pending = RecordState::Pending { attempt: AttemptId(1), coordinator: 1, timeouts: AttemptTimeouts::NONE };
         for (object, day) in [
             (deleted(|_| {}), Some(6)),
             (merge(&deleted(|_| {}), &promise), Some(9)),

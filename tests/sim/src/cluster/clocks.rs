@@ -147,7 +147,7 @@ fn put(number: u32) -> Operation {
 
 const LWW: KeyspaceSpec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
 /// The error of a wrong clock. Half of it is more than the short days of any history.
-const ERROR: Duration = Duration::from_secs(10 * 365 * 86_400);
+pub(super) const ERROR: Duration = Duration::from_secs(10 * 365 * 86_400);
 const LASTING: u32 = 0;
 const PUT_KEYS: [u32; 3] = [1, 2, 3];
 const COUNTER: u32 = 4;

@@ -153,7 +153,7 @@ fn removal(region: &str, accept_data_loss: bool) -> LayoutChange {
 /// The area of all keyspaces.
 const AREA: &str = "app";
 /// A part of every key of the users.
-const MARKER: &str = "resident-key";
+pub(super) const MARKER: &str = "resident-key";
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Time in which a cluster without faults finds a region down, and removes it.
 const GIVE_UP_MAX: Duration = Duration::from_secs(60);

@@ -81,7 +81,7 @@ impl Sim {
     }
 
     /// Restarts a node with flipped bits. Returns the number of objects that were hit.
-    fn flip_bits(&mut self, node: usize, objects: &[Object]) -> usize {
+    pub(super) fn flip_bits(&mut self, node: usize, objects: &[Object]) -> usize {
         self.world.act(Act::Halt(node));
         let rotten = objects.iter().filter(|object| self.world.rot(node, object)).count();
         for key in self.history.keys.iter().step_by(3) {
@@ -115,4 +115,4 @@ const PAGE_BYTES: usize = 4096;
 const LEAF: u8 = 1;
 /// Time to restore a row after the scrub found it: a round of requests, a sync, and a pause after a failed
 /// attempt.
-const HEAL_MAX: Duration = Duration::from_secs(10);
+pub(super) const HEAL_MAX: Duration = Duration::from_secs(10);

@@ -11,14 +11,18 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientCall, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Limits, Object, Versioned};
 use shoal_protocol::peer::PeerResponse;
 
 use super::dice::Dice;
+use super::faults::Act;
+use super::regions::MARKER;
+use super::rot::HEAL_MAX;
 use super::scenario::{COLLECTION, Scenario};
 use super::stage::CONSISTENT;
 use super::world::{ANTI_ENTROPY_PERIOD, ClientMessage, Outcome, client_clock};
-use super::{Options, Sim, faults};
+use super::{Options, Sim, clocks, faults};
 use crate::conditional::transactions::{ActionList, TransactionLog};
 
 impl Options {
@@ -55,6 +59,16 @@ impl Scenario {
         for (_, spec) in &mut scenario.keyspaces {
             *spec = KeyspaceSpec { layout: spec.layout, ..CONSISTENT };
         }
+        if let Some(area) = &mut scenario.area {
+            area.is_confined = dice.percent(30);
+        } else if scenario.hosts() > 3 && dice.percent(30) {
+            scenario.keyspaces[1].1.class = ReplicationClass { is_spread: true, ..ReplicationClass::new(5, 0, 0) };
+        }
+        scenario.rots &= !options.days;
+        if scenario.rots {
+            // Only flushed rows can rot.
+            scenario.storage.budget_bytes = 8 << 10;
+        }
         (scenario.limits, scenario.stores) = (Limits::default(), dice.pick(&[1, 1, 1, 2]));
         scenario.steps = options.steps.unwrap_or(CALLS_COUNT);
 
@@ -78,7 +92,7 @@ impl Sim {
         let log = TransactionLog::new(|key| {
             let space = &self.history.spaces[key % 2];
             let collection = if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
-            Place { keyspace: space.id, collection: collection.into(), key: format!("key-{key}").into() }
+            Place { keyspace: space.id, collection: collection.into(), key: format!("{MARKER}-{key}").into() }
         });
         let mut clients = TransactingClients { sim: self, log, in_flight: BTreeMap::new() };
         clients.work(has_days);
@@ -91,6 +105,7 @@ impl Sim {
         for ending in log.endings() {
             self.world.count(ending);
         }
+        self.world.search_disks();
         self.world.inspect();
     }
 
@@ -120,6 +135,9 @@ impl TransactingClients<'_> {
             self.burst();
             if self.sim.world.dice.percent(30) {
                 leavers.retain(|node| !self.sim.let_any_leave(*node));
+            }
+            if burst == 6 && self.sim.world.dice.percent(25) {
+                self.burst_with_wrong_clocks();
             }
             if has_days && burst == 4 {
                 self.succeeds(&ActionList::delete_all(), 2);
@@ -151,11 +169,45 @@ impl TransactingClients<'_> {
         self.receive_for(pause);
     }
 
+    /// Sets the clocks of one, most or all nodes ahead or back by years, for one burst.
+    fn burst_with_wrong_clocks(&mut self) {
+        let world = &mut self.sim.world;
+        let count = world.nodes();
+        let mut wrong: Vec<usize> = world.dice.shuffled((0..count).collect());
+        wrong.truncate(world.dice.pick(&[1, count / 2 + 1, count]));
+        let set = if world.dice.percent(30) { Act::SetClockBack } else { Act::SetClock };
+        world.count("clocks wrong by years");
+        for node in &wrong {
+            world.act(set(*node, clocks::ERROR));
+        }
+        self.burst();
+        for node in wrong {
+            self.sim.world.act(set(node, Duration::ZERO));
+        }
+    }
+
+    /// Damages the rows of one owner, sends a burst, and waits for the scrub.
+    fn burst_with_flipped_bits(&mut self) {
+        let states = self.log.places.iter().filter_map(|place| self.sim.newest_state(place, PROBE_WAIT));
+        let objects: Vec<Object> = states.map(|state| state.object()).collect();
+        let owners = self.sim.world.owners(&self.log.places[0]);
+        let node = self.sim.world.dice.pick(&owners);
+        let rotten_count = self.sim.flip_bits(node, &objects);
+        if self.sim.wait_until_serving() && rotten_count > 0 {
+            self.sim.world.count("bits flipped");
+            self.burst();
+            self.receive_for(Duration::from_secs(self.sim.scenario.scrub_period_s as u64) + HEAL_MAX);
+        }
+    }
+
     fn end(&mut self, has_days: bool) {
         self.sim.calm();
         self.receive_all();
         if !(self.sim.see_leavers_off() && self.sim.wait_until_serving() && self.await_recovery()) {
             return;
+        }
+        if self.sim.scenario.rots {
+            self.burst_with_flipped_bits();
         }
         for call in self.log.doubtful() {
             self.send(call);
@@ -176,7 +228,7 @@ impl TransactingClients<'_> {
         let until = self.sim.world.now.max(self.sim.world.repair_deadline) + 3 * ANTI_ENTROPY_PERIOD;
         for place in &self.log.places {
             loop {
-                let state = self.sim.newest_state(place, Duration::from_millis(200));
+                let state = self.sim.newest_state(place, PROBE_WAIT);
                 if state.as_ref().is_some_and(|state| !state.ledger.has_open_transaction()) {
                     break;
                 }
@@ -213,7 +265,7 @@ impl TransactingClients<'_> {
 
     /// Sends an attempt to any node. During faults, some deadlines end in the middle of the work.
     fn send(&mut self, call: usize) {
-        if let Some(node) = self.sim.running_node()
+        if let Some(node) = self.coordinator()
             && let Some(grant) = self.sim.world.grant_session(self.sim.scenario.clients, node)
         {
             let dice = &mut self.sim.world.dice;
@@ -221,6 +273,16 @@ impl TransactingClients<'_> {
             let message = ClientCall { deadline_ms: deadline.as_millis() as u32, request: self.log.attempt(call) };
             self.in_flight.insert(self.sim.send(node, ClientMessage::Call(grant, Box::new(message))), call);
         }
+    }
+
+    /// Draws a node. If the keys are confined, only a few attempts during the faults may go to one that refuses them.
+    fn coordinator(&mut self) -> Option<usize> {
+        if self.sim.scenario.is_confined() && (!self.sim.is_stormy || self.sim.world.dice.percent(80)) {
+            let mut owners = self.sim.world.owners(&self.log.places[0]);
+            owners.retain(|node| self.sim.world.is_running(*node));
+            return (!owners.is_empty()).then(|| self.sim.world.dice.pick(&owners));
+        }
+        self.sim.running_node()
     }
 
     /// Waits for the attempts in flight. Those without a response stay in doubt.
@@ -258,6 +320,7 @@ const CALLS_COUNT: usize = 60;
 const BURST_CALLS_COUNT: usize = 6;
 /// Longest time between two calls of a burst.
 const GAP_US_MAX: u64 = 200_000;
+const PROBE_WAIT: Duration = Duration::from_millis(200);
 const DAY_MS: u64 = 2_000;
 /// Enough to wait for a dead coordinator, and then to commit across regions.
 const DEADLINE: Duration = Duration::from_secs(4);

@@ -32,7 +32,14 @@ fn random_histories_are_strictly_serializable_and_leave_no_intent() {
         seen.extend(report.metrics.into_keys());
     }
     tier::coverage(|| {
-        let faults = ["late steps", "leaves", "area changes asked for", "rows purged during faults"];
+        let faults = [
+            "late steps",
+            "leaves",
+            "area changes asked for",
+            "rows purged during faults",
+            "clocks wrong by years",
+            "bits flipped",
+        ];
         for event in faults.into_iter().chain(["changed", "too_little", "held", "fenced", "unknown"]) {
             assert!(seen.contains(&event), "no history has: {event}");
         }
@@ -211,6 +218,17 @@ fn a_read_shows_a_transaction_that_is_finished_before_its_record_is_read() {
         accounts.step(attempt, A, TransactionStep::Finish(attempt.id));
         balance_in(accounts.resume(read)) == Some(10)
     });
+}
+
+#[test]
+fn a_read_that_meets_a_second_intent_shows_the_first_and_not_the_second() {
+    let mut accounts = Accounts::new();
+    let (attempt, resolve) = commit_deposits(&mut accounts);
+    let request = accounts.proposal(B, None);
+    let read = accounts.stall(request, is_resolve).unwrap();
+    accounts.step(attempt, B, resolve);
+    prepare_deposits(&mut accounts);
+    assert_eq!(balance_in(accounts.resume(read)), Some(10));
 }
 
 #[test]

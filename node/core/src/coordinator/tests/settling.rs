@@ -2,14 +2,19 @@
 
 use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, IntentName, PreparedKey, RecordState, StepResult, TransactionStep,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, PreparedKey, RecordState, StepResult,
+    TransactionStep,
 };
 
 use super::*;
 
 const KEY: IdempotencyKey = IdempotencyKey { slot: 1, stamp: Stamp(1) };
 const ATTEMPT: AttemptId = AttemptId(1);
-const PENDING: StepResult = StepResult::Record(Some(RecordState::Pending { attempt: ATTEMPT, coordinator: 0 }));
+const PENDING: StepResult = StepResult::Record(Some(RecordState::Pending {
+    attempt: ATTEMPT,
+    coordinator: 0,
+    timeouts: AttemptTimeouts::NONE,
+}));
 const READ_RECORD: Option<TransactionStep> = Some(TransactionStep::ReadRecord);
 
 fn started(request: impl Into<DataRequest>) -> Scene {
@@ -119,5 +124,17 @@ fn a_write_that_stays_blocked_is_unknown_only_if_a_proposer_was_lost() {
         scene.now.instant = Instant(0) + Duration::from_millis(1_990);
         answer(&mut scene, 1, blocked(1));
         assert_eq!(scene.response.unwrap().unwrap_err().code(), code);
+    }
+}
+
+#[test]
+fn a_write_waits_longer_for_an_attempt_that_asks_for_it() {
+    let timeouts = AttemptTimeouts { blocking_ms: 1_500, ..AttemptTimeouts::NONE };
+    for (ms, aborts) in [(1_499, false), (1_500, true)] {
+        let mut scene = started(add());
+        answer(&mut scene, 0, blocked(1));
+        scene.now.instant = Instant(0) + Duration::from_millis(ms);
+        let pending = StepResult::Record(Some(RecordState::Pending { attempt: ATTEMPT, coordinator: 0, timeouts }));
+        assert_eq!(answer(&mut scene, 0, pending) == [Some(TransactionStep::Abort(ATTEMPT))], aborts);
     }
 }

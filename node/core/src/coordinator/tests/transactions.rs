@@ -1,11 +1,13 @@
 //! Transactions on the keys `a` and `b`, with scripted proposers. The anchor is `a`.
 
+mod interruptions;
+
 use shoal_protocol::conditional::{Ballot, Change, Condition, IdempotencyKey, Proposal, Stamp, Unmet, Version};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::region::Area;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, IntentName, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
-    TransactionRecord, TransactionStep, UnmetAction,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, KeyAction, PreparedKey, RecordState, StepResult,
+    Transaction, TransactionRecord, TransactionStep, UnmetAction,
 };
 
 use super::*;
@@ -64,10 +66,10 @@ impl ScriptedProposers {
 
     /// Grants the `Begin`, prepares `a`, and responds to the `Prepare` of `b`.
     fn prepare(&mut self, of_b: PeerResponse) {
-        let Some(&TransactionStep::Begin { coordinator, .. }) = self.open[0].1.step() else {
+        let Some(&TransactionStep::Begin { coordinator, timeouts, .. }) = self.open[0].1.step() else {
             panic!("{:?}", self.open)
         };
-        self.reply("a Begin", record(RecordState::Pending { attempt: ATTEMPT, coordinator }));
+        self.reply("a Begin", record(RecordState::Pending { attempt: ATTEMPT, coordinator, timeouts }));
         self.reply("a Prepare", prepared());
         self.reply("b Prepare", of_b);
     }
@@ -144,7 +146,8 @@ fn failure(error: RequestError) -> PeerResponse {
 
 const KEY: IdempotencyKey = IdempotencyKey { slot: 1, stamp: Stamp(1) };
 const ATTEMPT: AttemptId = AttemptId(4);
-const OF_RIVAL: RecordState = RecordState::Pending { attempt: ATTEMPT, coordinator: 0 };
+const OF_RIVAL: RecordState =
+    RecordState::Pending { attempt: ATTEMPT, coordinator: 0, timeouts: AttemptTimeouts::NONE };
 
 #[test]
 fn a_commit_is_reported_and_finished_after_its_last_resolve() {

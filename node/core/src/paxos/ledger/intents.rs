@@ -6,7 +6,8 @@
 use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Unmet, Version};
 use shoal_protocol::object::LeaseTerms;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, IntentName, PendingWrite, StepResult, TransactionStep, WriteIntent,
+    ActionKind, ActionResult, AttemptId, IntentName, PendingWrite, RecordState, StepResult, TransactionStep,
+    WriteIntent,
 };
 use shoal_storage::rules::Rule;
 
@@ -33,8 +34,9 @@ impl Draft {
                 self.expire();
                 return Ok(StepResult::Resolved);
             }
-            TransactionStep::Begin { digest, coordinator, over } => {
-                self.begin_record(idempotency_key, digest, coordinator, over)?;
+            TransactionStep::Begin { digest, coordinator, over, timeouts } => {
+                let pending = RecordState::Pending { attempt: AttemptId(self.last.0 + 1), coordinator, timeouts };
+                self.begin_record(idempotency_key, digest, pending, over)?;
             }
             TransactionStep::Commit { attempt, ref keys } => self.commit_record(idempotency_key, attempt, keys)?,
             TransactionStep::Abort(attempt) => self.abort_record(idempotency_key, attempt),

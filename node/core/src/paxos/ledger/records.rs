@@ -30,11 +30,10 @@ impl Draft {
         &mut self,
         key: IdempotencyKey,
         digest: u32,
-        coordinator: u64,
+        pending: RecordState,
         over: Option<AttemptId>,
     ) -> Result<(), Unapplied> {
         self.check_record_key(key, digest)?;
-        let pending = RecordState::Pending { attempt: AttemptId(self.last.0 + 1), coordinator };
         if let Some(state) = self.record_mut(key) {
             if !over.is_some_and(|over| is_pending_with(state, over)) {
                 return Ok(());
@@ -175,7 +174,7 @@ fn bytes_of(state: &RecordState) -> usize {
     let key_bytes = |key: &PreparedKey| 2 * ACTION_BYTES + key.place.collection.len() + key.place.key.len();
     RECORD_BYTES
         + match state {
-            RecordState::Pending { .. } => 0,
+            RecordState::Pending { .. } => RECORD_BYTES,
             RecordState::Committed { keys, .. } => keys.iter().map(key_bytes).sum::<usize>(),
             RecordState::Finished(results) => results.len() * ACTION_BYTES,
             RecordState::Refused(unmet) => unmet.len() * ACTION_BYTES,

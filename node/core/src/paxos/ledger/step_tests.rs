@@ -4,14 +4,15 @@ use shoal_protocol::address::Place;
 use shoal_protocol::conditional::{Change, Condition, Unmet};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, PreparedKey, RecordState, StepResult, TransactionStep,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, PreparedKey, RecordState, StepResult, TransactionStep,
 };
 
 use super::*;
 
 const NOW: WallTime = WallTime(1_000_000);
 const ADD: Change = Change::Add { by: 1, least: None, most: None };
-const BEGIN: TransactionStep = TransactionStep::Begin { digest: 0, coordinator: 0, over: None };
+const BEGIN: TransactionStep =
+    TransactionStep::Begin { digest: 0, coordinator: 0, over: None, timeouts: AttemptTimeouts::NONE };
 const REFUSE: TransactionStep = TransactionStep::Refuse { digest: 0, unmet: Vec::new() };
 
 fn draft() -> Draft {
@@ -72,8 +73,15 @@ fn only_the_pending_attempt_commits_and_no_late_step_undoes_that() {
     let mut draft = draft();
     let mut run = |step: TransactionStep| draft.step(key(1), &step, false);
     let record = |state| Ok(StepResult::Record(Some(state)));
-    let pending = |attempt| record(RecordState::Pending { attempt: AttemptId(attempt), coordinator: 0 });
-    let begin_over = |over| TransactionStep::Begin { digest: 0, coordinator: 0, over: Some(AttemptId(over)) };
+    let pending = |attempt| {
+        record(RecordState::Pending { attempt: AttemptId(attempt), coordinator: 0, timeouts: AttemptTimeouts::NONE })
+    };
+    let begin_over = |over| TransactionStep::Begin {
+        digest: 0,
+        coordinator: 0,
+        over: Some(AttemptId(over)),
+        timeouts: AttemptTimeouts::NONE,
+    };
 
     assert_eq!(run(BEGIN), pending(10_001));
     for step in

@@ -2,7 +2,7 @@
 
 use shoal_protocol::conditional::{IdempotencyKey, Stamp, Version};
 use shoal_protocol::object::Ledger;
-use shoal_protocol::transaction::{ActionResult, AttemptId, RecordState, TransactionRecord};
+use shoal_protocol::transaction::{ActionResult, AttemptId, AttemptTimeouts, RecordState, TransactionRecord};
 
 use super::*;
 
@@ -39,7 +39,7 @@ fn a_nearly_full_disk_lets_a_record_grow_only_if_it_is_open() {
             Ledger { records: vec![TransactionRecord { idempotency_key, digest: 0, state }], ..Ledger::default() };
         Versioned { ballot: Ballot(Epoch(1).start().0 + step), ledger, ..Versioned::default() }.object()
     };
-    let pending = RecordState::Pending { attempt: AttemptId(1), coordinator: 0 };
+    let pending = RecordState::Pending { attempt: AttemptId(1), coordinator: 0, timeouts: AttemptTimeouts::NONE };
     for (before, is_refused) in [(pending, false), (RecordState::Refused(Vec::new()), true)] {
         let mut bench = Bench::new();
         bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Low), &mut bench.out);

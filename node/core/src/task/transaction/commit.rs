@@ -14,8 +14,8 @@ use shoal_protocol::conditional::{Stamp, Version};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, KeyAction, PreparedKey, RecordState, StepResult, Transaction, TransactionStep,
-    UnmetAction,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
+    TransactionStep, UnmetAction,
 };
 use shoal_storage::rules::Rule;
 
@@ -35,12 +35,17 @@ pub(crate) struct TwoPhaseCommit {
     /// The same in all attempts, so that the transaction becomes the oldest in the end.
     arrived: Stamp,
     give_up_at: Instant,
+    /// When this task's last attempt sent its `Prepare` steps, and twice the time that the last aborted one took from there.
+    attempt_began: Instant,
+    blocking_timeout: Duration,
     stamps_left: u32,
     stage: CommitStage,
     round: StepRound,
     /// The intent and the result of each action that this task's last attempt has prepared.
     prepared: BTreeMap<usize, (Version, ActionResult)>,
     may_have_committed: bool,
+    /// The bytes of the request, once the client's connection no longer counts them.
+    request_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -73,12 +78,15 @@ impl TwoPhaseCommit {
             digest: transaction.digest(),
             arrived: Stamp::of(cluster.now.wall),
             give_up_at: give_up_at(cluster, client),
+            attempt_began: cluster.now.instant,
+            blocking_timeout: Duration::ZERO,
             stamps_left: if transaction.is_sent_once { STAMPS_MAX } else { 0 },
             transaction,
             stage: CommitStage::New,
             round: StepRound::default(),
             prepared: BTreeMap::new(),
             may_have_committed: false,
+            request_bytes: 0,
         })
     }
 
@@ -92,8 +100,9 @@ impl TwoPhaseCommit {
             return self.begin(cx, rival);
         }
 
-        // A backup can end its pause early.
-        match self.transaction.actions.iter().filter_map(|action| cx.pauses.end(now, action.place.keyspace)).max() {
+        // A backup can end its pause early. Snapshots do not disturb it.
+        let ends = self.transaction.actions.iter().filter_map(|action| cx.pauses.end(now, action.place.keyspace));
+        match ends.max().filter(|_| !self.transaction.is_read_only()) {
             None => self.begin(cx, None),
             Some(_) if self.give_up_at <= now + LOOK_EVERY => Some(Err(RequestError::overloaded(Resource::Requests))),
             Some(end) => {
@@ -132,8 +141,18 @@ impl TwoPhaseCommit {
         }
     }
 
-    /// Returns the bytes of the values of gets.
+    /// Notes that the client has gone. Returns whether the transaction has begun, and must go on.
+    pub(super) fn detach(&mut self) -> bool {
+        self.request_bytes = self.transaction.written_bytes();
+        !matches!(self.stage, CommitStage::New)
+    }
+
     pub(super) fn held_bytes(&self) -> usize {
+        self.request_bytes + self.read_bytes()
+    }
+
+    /// Returns the bytes of the values of gets.
+    fn read_bytes(&self) -> usize {
         if let CommitStage::Reading(results) = &self.stage {
             results.iter().map(value_bytes).sum()
         } else {
@@ -143,13 +162,17 @@ impl TwoPhaseCommit {
 
     fn begin(&mut self, cx: &mut TaskContext<'_>, rival: Option<(AttemptId, Instant)>) -> TransactionEnd {
         let over = rival.filter(|(_, overdue)| *overdue <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
-        let step = TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), over };
+        let left = cx.client.deadline.since(cx.cluster.now.instant);
+        let [blocking_ms, recovery_ms] = [self.blocking_timeout.min(left), left].map(|time| time.as_millis() as u64);
+        let timeouts = AttemptTimeouts { blocking_ms, recovery_ms };
+        let step = TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), over, timeouts };
         self.send_to_anchor(cx, step, CommitStage::Beginning(rival))
     }
 
     fn prepare(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId) -> TransactionEnd {
         // `Begin` would have shown an earlier commit, or have refused the idempotency key.
         self.may_have_committed = false;
+        self.attempt_began = cx.cluster.now.instant;
         self.prepared.clear();
         for (index, KeyAction { place, kind, fence }) in self.transaction.actions.iter().cloned().enumerate() {
             let (anchor, arrived) = (self.anchor.clone(), self.arrived);
@@ -170,7 +193,7 @@ impl TwoPhaseCommit {
             let ClientResponse::Stepped(stepped) = response else { return Err(RequestError::Unsupported) };
             match &**stepped {
                 StepResult::Prepared { intent, result } => {
-                    let fits = check_read_bytes(self.held_bytes() + value_bytes(result));
+                    let fits = check_read_bytes(self.read_bytes() + value_bytes(result));
                     let result = if fits.is_ok() { result.clone() } else { ActionResult::default() };
                     self.prepared.insert(index, (*intent, result));
                     return fits;
@@ -228,6 +251,7 @@ impl TwoPhaseCommit {
         if let CommitStage::Committing(own) = stage
             && !matches!(record, Some(RecordState::Committed { attempt, .. }) if attempt == own)
         {
+            self.blocking_timeout = 2 * now.since(self.attempt_began);
             self.drop_intents(cx);
         }
 
@@ -238,11 +262,11 @@ impl TwoPhaseCommit {
             (Some(RecordState::Refused(unmet)), _) if unmet.is_empty() => Some(Err(RequestError::Conflict)),
             (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
             (_, CommitStage::Closing(error)) => self.fail(cx, error),
-            (Some(RecordState::Pending { attempt, coordinator }), CommitStage::Beginning(rival)) => {
+            (Some(RecordState::Pending { attempt, coordinator, timeouts }), CommitStage::Beginning(rival)) => {
                 if coordinator == coordinator_number(cx) {
                     self.prepare(cx, attempt)
                 } else {
-                    self.wait_for(cx, attempt, rival)
+                    self.wait_for(cx, attempt, timeouts, rival)
                 }
             }
             // Another request has aborted the attempt.
@@ -272,6 +296,7 @@ impl TwoPhaseCommit {
         &mut self,
         cx: &mut TaskContext<'_>,
         attempt: AttemptId,
+        timeouts: AttemptTimeouts,
         known: Option<(AttemptId, Instant)>,
     ) -> TransactionEnd {
         let now = cx.cluster.now.instant;
@@ -280,7 +305,12 @@ impl TwoPhaseCommit {
             return Some(Err(UNKNOWN));
         }
         let known = known.filter(|(earlier, _)| *earlier == attempt);
-        self.stage = CommitStage::Beginning(known.or(Some((attempt, now + patience(cx.cluster, &self.anchor)))));
+        // A client also repeats a transaction that is only slow.
+        let size = self.transaction.actions.len() / ACTIONS_PER_PATIENCE
+            + self.transaction.written_bytes() / BYTES_PER_PATIENCE;
+        let wait =
+            Duration::from_millis(timeouts.blocking_ms).max(patience(cx.cluster, &self.anchor) * (1 + size as u32));
+        self.stage = CommitStage::Beginning(known.or(Some((attempt, now + wait))));
         cx.sleep_until(now + LOOK_EVERY);
         None
     }
@@ -327,7 +357,6 @@ impl TwoPhaseCommit {
         } else if let RequestError::IdempotencyKeyRefused { idempotency_key } = error
             && self.stamps_left > 0
         {
-            // The anchor stays: it has offered this stamp, and no repetition will look for the record.
             self.transaction.idempotency_key = idempotency_key;
             self.stamps_left -= 1;
             self.begin(cx, None)
@@ -359,3 +388,6 @@ impl TwoPhaseCommit {
 const UNKNOWN: RequestError = RequestError::Unknown { acked: 0, needed: 1 };
 /// Time between two looks at a backup's pause, or at the attempt of another coordinator. Guess: a few transactions.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A repetition waits once more for so many actions, and for so many bytes. Guess: a proposer needs a few rounds for them.
+const ACTIONS_PER_PATIENCE: usize = 32;
+const BYTES_PER_PATIENCE: usize = 1 << 20;

@@ -1,12 +1,13 @@
 //! Recovery: ends the transactions that a sweep has found in one key, if their coordinators do not.
 //!
 //! Shape: the task waits, and then takes one attempt after the other. It reads the record, and aborts the attempt if that is
-//! still pending. Then it resolves the key's intent or, for a committed record of this key, all intents.
+//! pending after its coordinator's deadline. Then it resolves the key's intent or, for a committed record of this key, all intents.
 //! Source: docs/design/transactions.md#recovery.
 //! Invariant: after an error the attempt stays as it is, so the next sweep finds it again.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::IdempotencyKey;
+use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{AttemptId, IntentName, RecordState, TransactionRecord, TransactionStep};
 
 use super::patience;
@@ -17,6 +18,7 @@ use crate::task::{RequestResult, TaskContext, TaskStep};
 #[derive(Debug)]
 pub(crate) struct TransactionRecovery {
     pub(crate) place: Place,
+    found_at: Instant,
     /// The last one is being recovered.
     attempts: Vec<OpenAttempt>,
     stage: RecoveryStage,
@@ -34,12 +36,18 @@ struct OpenAttempt {
 #[derive(Clone, Copy, Debug)]
 enum RecoveryStage {
     AskingRecord,
+    Sleeping,
     Resolving(AttemptId),
     LastStep,
 }
 
 impl TransactionRecovery {
-    pub(crate) fn new(place: Place, intent: Option<IntentName>, records: Vec<TransactionRecord>) -> Self {
+    pub(crate) fn new(
+        found_at: Instant,
+        place: Place,
+        intent: Option<IntentName>,
+        records: Vec<TransactionRecord>,
+    ) -> Self {
         let of_records = records.into_iter().filter_map(|record| match record.state {
             RecordState::Pending { attempt, .. } | RecordState::Committed { attempt, .. } => {
                 Some(OpenAttempt { idempotency_key: record.idempotency_key, attempt, intent: None })
@@ -52,7 +60,7 @@ impl TransactionRecovery {
             intent: Some(name),
         });
         let attempts = of_records.chain(of_intent).collect();
-        Self { place, attempts, stage: RecoveryStage::AskingRecord, round: StepRound::default() }
+        Self { place, found_at, attempts, stage: RecoveryStage::Sleeping, round: StepRound::default() }
     }
 
     pub(crate) fn start(&self, cx: &mut TaskContext<'_>) {
@@ -81,10 +89,10 @@ impl TransactionRecovery {
             RecoveryStage::Resolving(attempt) if ended.is_ok() => {
                 self.send(cx, TransactionStep::Finish(attempt), RecoveryStage::LastStep);
             }
-            RecoveryStage::Resolving(_) | RecoveryStage::LastStep => {}
+            RecoveryStage::Sleeping | RecoveryStage::Resolving(_) | RecoveryStage::LastStep => {}
         }
 
-        if !self.round.is_running() {
+        if !self.round.is_running() && !matches!(self.stage, RecoveryStage::Sleeping) {
             self.attempts.pop();
             self.advance(cx);
         }
@@ -92,15 +100,22 @@ impl TransactionRecovery {
 
     fn follow(&mut self, cx: &mut TaskContext<'_>, record: Option<RecordState>) {
         let Some(open) = self.attempts.last() else { return };
-        if let Some(RecordState::Pending { attempt, .. }) = record
+        if let Some(RecordState::Pending { attempt, timeouts, .. }) = record
             && attempt == open.attempt
         {
-            self.send(cx, TransactionStep::Abort(attempt), RecoveryStage::AskingRecord);
+            if cx.cluster.now.instant.since(self.found_at).as_millis() < u128::from(timeouts.recovery_ms) {
+                self.stage = RecoveryStage::Sleeping;
+                self.start(cx);
+            } else {
+                self.send(cx, TransactionStep::Abort(attempt), RecoveryStage::AskingRecord);
+            }
         } else if let Some(intent) = &open.intent {
             let Some(commits) = verdict(intent, &self.place, record.as_ref()) else { return };
             let step = TransactionStep::Resolve { intent: intent.version, commits };
             self.send(cx, step, RecoveryStage::LastStep);
         } else if let Some(RecordState::Committed { attempt, keys }) = record {
+            // A proposer writes large values one after the other, and the next recovery would begin with the first again.
+            cx.client.deadline = cx.client.deadline + patience(cx.cluster, &self.place) * keys.len() as u32;
             self.round.resolve(cx, open.idempotency_key, &keys);
             self.stage = RecoveryStage::Resolving(attempt);
         }
@@ -117,6 +132,5 @@ impl TransactionRecovery {
     }
 }
 
-/// Recovery waits so many times as long as a blocked writer. No request waits for it, and a live coordinator may itself be
-/// waiting for a dead one.
+/// Before each look at a record, recovery waits so many times as long as a blocked writer. Most transactions end by then.
 const PATIENCE_FACTOR: u32 = 3;

@@ -159,7 +159,7 @@ pub(super) fn is_dropped(cx: &TaskContext<'_>, error: &RequestError) -> bool {
 }
 
 /// The index of the requests whose results are ignored.
-pub(super) const UNAWAITED: usize = usize::MAX;
+pub(crate) const UNAWAITED: usize = usize::MAX;
 /// The delay before the first repetition. Guess: a few rounds of a proposer.
 const FIRST_DELAY: Duration = Duration::from_millis(10);
 /// The delay doubles so often, which keeps it well below the patience of other requests.

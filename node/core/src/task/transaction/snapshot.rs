@@ -98,6 +98,12 @@ impl SnapshotRead {
         }
     }
 
+    /// Notes that the client has gone. Returns whether the snapshot may hold keys, and must go on until it has freed them.
+    pub(super) fn detach(&mut self, now: Instant) -> bool {
+        self.give_up_at = now;
+        self.locking.as_mut().is_some_and(TwoPhaseCommit::detach)
+    }
+
     /// Returns the bytes of the values of gets.
     pub(super) fn held_bytes(&self) -> usize {
         let read_bytes: usize = self.reads.iter().map(|read| value_bytes(&read.result)).sum();

@@ -8,7 +8,7 @@ use shoal_protocol::client::{ClientRequest, ClusterRequest};
 use shoal_protocol::conditional::{IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::transaction::{
-    ActionKind, KeyAction, PreparedKey, RecordState, StepResult, Transaction, TransactionStep,
+    ActionKind, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction, TransactionStep,
 };
 
 use super::*;
@@ -158,7 +158,11 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
                 bank.complete(2).unwrap();
             }
             let (key, anchor) = (bank.idempotency_key(), bank.accounts[0].place.clone());
-            let begun = bank.step(0, key, TransactionStep::Begin { digest: 0, coordinator: 0, over: None });
+            let begun = bank.step(
+                0,
+                key,
+                TransactionStep::Begin { digest: 0, coordinator: 0, over: None, timeouts: AttemptTimeouts::NONE },
+            );
             let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = begun else { panic!("{begun:?}") };
             let keys = [(0, -1), (1, 1)].map(|(account, by)| {
                 let (anchor, arrived, kind) = (anchor.clone(), key.stamp, add(by));

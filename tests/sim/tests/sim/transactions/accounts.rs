@@ -7,8 +7,8 @@ use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::{PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::transaction::{
-    ActionKind, AttemptId, KeyAction, PreparedKey, RecordState, StepResult, Transaction, TransactionOutcome,
-    TransactionStep,
+    ActionKind, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
+    TransactionOutcome, TransactionStep,
 };
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
 use shoal_sim::conditional::history::number_in;
@@ -102,7 +102,12 @@ impl Accounts {
         let result = self.step(
             earlier,
             A,
-            TransactionStep::Begin { digest: 1, coordinator: earlier.id.0, over: Some(earlier.id) },
+            TransactionStep::Begin {
+                digest: 1,
+                coordinator: earlier.id.0,
+                over: Some(earlier.id),
+                timeouts: AttemptTimeouts::NONE,
+            },
         );
         let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = result else { panic!("{result:?}") };
         ScriptedAttempt { id: attempt, ..earlier }
