@@ -22,7 +22,7 @@ pub(crate) struct GcView<'a> {
     pub(crate) gossip: &'a Gossip,
     /// Nodes that can be reached.
     pub(crate) alive: &'a BTreeSet<NodeId>,
-    /// A time that the clocks of a majority have reached; `None` if too few are known.
+    /// A time that has certainly passed; `None` while this node is alone.
     pub(crate) passed: Option<WallTime>,
     pub(crate) own: StoreReadiness,
 }

@@ -35,6 +35,10 @@ pub(super) struct Clocks {
     ahead_ms: i64,
     /// The largest difference between the clocks, while the time is disputed.
     dispute_ms: Option<u64>,
+    /// The clock that more than half of all these clocks have reached.
+    reached: i64,
+    /// The latest time that the report of a connected node confirms.
+    confirmed_until: Option<WallTime>,
     /// The time that connected clients were given.
     welcomed: i64,
     /// Whether another node's clock differs from this node's by more than `CLOSE_MS`.
@@ -68,12 +72,19 @@ pub(super) struct ClockReport {
     pub(super) trusted: Option<WallTime>,
 }
 
+impl NodeClock {
+    /// This node's monotonic clock can jump, too. So it advances the report of another node only a little.
+    fn confirms_until(&self) -> WallTime {
+        wall_at(self.trusted.unwrap_or(self.shows).min(self.shows), self.heard_at + REPORT_RUNS_FOR)
+    }
+}
+
 impl Clocks {
     /// Creates the clocks of a process that starts now.
     pub(super) fn started(now: Now) -> Self {
         let shows = at_zero(now.wall, now.instant);
         let own = NodeClock { shows, ..NodeClock::default() };
-        Self { own, last: now, welcomed: shows, rejoins_until: Some(Instant(0)), ..Self::default() }
+        Self { own, last: now, reached: shows, welcomed: shows, rejoins_until: Some(Instant(0)), ..Self::default() }
     }
 
     /// Takes a reading of this node's clocks, and returns the time to use.
@@ -205,14 +216,12 @@ impl Clocks {
         self.trusted?.large_step_ms(self.used())
     }
 
-    /// Returns a time that has certainly passed: the trusted time and the clocks of a majority of `members_count` nodes have
-    /// reached it. Returns `None` if too few clocks are known. Hiding a value too early can be undone, but taking its bytes cannot.
+    /// Returns a time that has certainly passed: the trusted time and most clocks of the connected nodes have reached it, and
+    /// another node confirms it. Returns `None` if this node is cut off from all others of `members_count` nodes.
+    /// Hiding a value too early can be undone, but deleting it cannot.
     pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
-        // This node's monotonic clock can jump, too. So it advances the report of another node only a little.
-        let others = self.others.values().map(|clock| wall_at(clock.shows, now.min(clock.heard_at + REPORT_RUNS_FOR)));
-        let mut reached: smallvec::SmallVec<[WallTime; 16]> = others.chain([wall_at(self.own.shows, now)]).collect();
-        let index = reached.len().checked_sub(1 + members_count.max(reached.len()) / 2)?;
-        Some(*reached.select_nth_unstable(index).1).min(self.trusted(now))
+        let reached = wall_at(self.reached, now).min(self.trusted(now)?);
+        if members_count > 1 { self.confirmed_until.map(|until| until.min(reached)) } else { Some(reached) }
     }
 
     const fn used(&self) -> i64 {
@@ -223,6 +232,8 @@ impl Clocks {
     fn compare(&mut self) {
         let all = self.sorted();
         let own = self.own.shows;
+        self.reached = all[(all.len() - 1) / 2];
+        self.confirmed_until = self.others.values().map(NodeClock::confirms_until).max();
         self.differs = all.iter().any(|clock| clock.abs_diff(own) > CLOSE_MS);
         if self.others.is_empty() {
             self.dispute_ms = None;
@@ -357,12 +368,20 @@ mod tests {
     }
 
     #[test]
-    fn a_time_has_passed_only_when_a_majority_of_the_members_has_reached_it() {
+    fn a_time_has_passed_only_when_most_connected_nodes_have_reached_it() {
         let at = Instant(1_000_000);
         assert_eq!(clocks(&[9_000_000, 999_000]).passed(at, 3), Some(WallTime(1_000_000)));
         assert_eq!(clocks(&[9_000_000]).passed(at, 3), Some(WallTime(1_000_000)));
-        assert_eq!(clocks(&[9_000_000]).passed(at, 5), None);
+        assert_eq!(clocks(&[999_000, 998_000]).passed(at, 9), Some(WallTime(999_000)));
+        assert_eq!(clocks(&[]).passed(at, 3), None);
         assert_eq!(clocks(&[]).passed(at, 1), Some(WallTime(1_000_000)));
+    }
+
+    #[test]
+    fn one_recent_report_keeps_the_time_running_in_a_large_cluster() {
+        let (mut clocks, later) = (clocks(&[1_000_000; 99]), now(0).instant + Duration::from_secs(60));
+        clocks.heard(NodeId(2), ClockReport { wall: WallTime(1_060_000), agreed: None, trusted: None }, later);
+        assert_eq!(clocks.passed(later, 100), Some(WallTime(1_060_000)));
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl ClusterState {
         Calendar { trusted: trusted.map(Day::of), ..self.metadata.calendar() }
     }
 
-    /// Returns a time that the clocks of a majority of the members have reached; see `Clocks::passed`.
+    /// Returns a time that has certainly passed; see `Clocks::passed`.
     pub(super) fn passed(&self, now: Instant) -> Option<WallTime> {
         self.peers.clocks.passed(now, self.metadata.target()?.members().len())
     }
