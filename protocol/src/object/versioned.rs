@@ -232,6 +232,13 @@ impl Object {
         self.body.register.len() == 1 && self.body.register.iter().all(|(dot, _)| is_ledger(dot))
     }
 
+    /// Returns whether this row of a consistent key was made only by promises, refused writes, intents or records.
+    #[must_use]
+    pub fn is_unwritten(&self) -> bool {
+        Standing::of(self.context()).promised > Epoch(0)
+            && self.body.register.iter().all(|(dot, entry)| is_ledger(dot) && entry.hlc == Hlc(0))
+    }
+
     /// Returns whether two states of a consistent key are from the same write, or both from none.
     #[must_use]
     pub fn has_same_write(&self, other: &Self) -> bool {

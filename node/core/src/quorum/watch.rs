@@ -55,7 +55,7 @@ impl Watch {
         let watched = Watched::new(cluster, watch.place, watch.partition)?;
         Ok(match watch.cursor {
             Some(bytes) => Self::at(WatchCursor::decode(&bytes, watched.hash)?, watched),
-            None => Self::polling(watched, PollKind::Beginning, Marks::new()),
+            None => Self::polling(cluster, watched, PollKind::Beginning, Marks::new()),
         })
     }
 
@@ -65,8 +65,8 @@ impl Watch {
         Self { watched, cursor, lsns_sum, poll, waits_at, joins_until, failure, quiet_at, has_responded: false }
     }
 
-    fn polling(watched: Watched, kind: PollKind, marks: Marks) -> Self {
-        let poll = Some(Box::new(ChangePoll::new(watched.clone(), kind, marks)));
+    fn polling(cluster: ClusterView<'_>, watched: Watched, kind: PollKind, marks: Marks) -> Self {
+        let poll = Some(Box::new(ChangePoll::new(watched.clone(), kind, marks, watched.horizon(cluster))));
         Self { poll, ..Self::at(WatchCursor::default(), watched) }
     }
 
@@ -84,7 +84,8 @@ impl Watch {
                 return step;
             }
             self.joins_until = None;
-            self.poll = Some(Box::new(ChangePoll::new(self.watched.clone(), PollKind::Own, self.cursor.marks.clone())));
+            let (marks, horizon) = (self.cursor.marks.clone(), self.cursor.horizon);
+            self.poll = Some(Box::new(ChangePoll::new(self.watched.clone(), PollKind::Own, marks, horizon)));
         }
         self.step_poll(cx, ChangePoll::woken)
     }
@@ -203,6 +204,7 @@ impl Watch {
         }
         let recent = cx.shared_polls.visit(now, id, &self.watched, cx.account.tenant())?;
         let (rows, horizon) = recent.advance(cx.cluster, &mut self.cursor)?;
+        self.cursor.horizon = self.watched.horizon(cx.cluster);
 
         let quiet_at = *self.quiet_at.get_or_insert_with(|| now + cx.deadline.since(now).saturating_sub(transit(cx)));
         let is_due = !rows.is_empty() || quiet_at <= now || has_aged(self.lsns_sum, &self.cursor.marks);

@@ -162,6 +162,22 @@ fn a_watch_reports_no_refused_write_but_the_write_before_one() {
     }
 }
 
+#[test]
+fn a_watch_reports_no_key_that_never_existed_also_after_a_restart() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT);
+    let cursor = stage.watch(core, 0, None).cursor;
+    stage.decide(0, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap_err();
+    for act in [Act::Crash(1), Act::Boot(1)] {
+        stage.pause(1);
+        stage.act(act);
+    }
+    stage.pause(10);
+
+    let changes = stage.watch(core, 0, cursor);
+    assert!(changes.rows.is_empty() && changes.cursor.is_some(), "{changes:?}");
+}
+
 fn acquire(seconds: u32) -> Change {
     Change::Acquire { value: Value::json("1"), lease_ms: 1_000 * seconds }
 }

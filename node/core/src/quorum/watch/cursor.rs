@@ -8,6 +8,7 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId};
 use shoal_protocol::sorted::SortedMap;
+use shoal_protocol::time::Day;
 use shoal_protocol::watch::{Mark, RECEIPT_BYTES, RECEIPT_TAG, without_receipt};
 
 use super::shared::SharedPollId;
@@ -38,6 +39,8 @@ impl ReplicaProgress {
 pub(super) struct WatchCursor {
     pub(super) marks: Marks,
     pub(super) receipt: Option<WatchReceipt>,
+    /// The horizon at which a watch of a consistent keyspace was last up to date. It has seen all deletes that were purged by then.
+    pub(super) horizon: Day,
 }
 
 /// Says that the client has got the rows of a range of rounds, and no others since.
@@ -53,12 +56,14 @@ struct Cursor {
     version: u8,
     place_hash: u64,
     marks: BTreeMap<NodeId, ReplicaProgress>,
+    #[serde(default, skip_serializing_if = "Day::is_none")]
+    horizon: Day,
 }
 
 impl WatchCursor {
     pub(super) fn encode(self, place_hash: u64) -> Bytes {
-        let marks =
-            codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks: self.marks.into_iter().collect() });
+        let marks = self.marks.into_iter().collect();
+        let marks = codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks, horizon: self.horizon });
         let Some(WatchReceipt { poll, after, through }) = self.receipt else { return marks.freeze() };
         let mut bytes = Vec::with_capacity(RECEIPT_BYTES + marks.len());
         bytes.put_u8(RECEIPT_TAG);
@@ -76,8 +81,8 @@ impl WatchCursor {
             WatchReceipt { poll: SharedPollId(numbers.get_u64()), after: numbers.get_u64(), through: numbers.get_u64() }
         });
         let reason = match (rest.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(&rest)) {
-            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
-                return Ok(Self { marks: marks.into_iter().collect(), receipt });
+            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks, horizon })) if found == place_hash => {
+                return Ok(Self { marks: marks.into_iter().collect(), receipt, horizon });
             }
             Some(Ok(_)) => "the cursor belongs to another watch or version; start again without it",
             Some(Err(_)) | None => "the cursor is damaged; start again without it",
@@ -88,7 +93,7 @@ impl WatchCursor {
     /// Continues at `marks` in a shared poll.
     pub(super) fn move_to(&mut self, poll: SharedPollId, marks: Marks) {
         let receipt = self.receipt.filter(|receipt| receipt.poll == poll);
-        *self = Self { marks, receipt: receipt.or(Some(WatchReceipt { poll, after: 0, through: 0 })) };
+        (self.marks, self.receipt) = (marks, receipt.or(Some(WatchReceipt { poll, after: 0, through: 0 })));
     }
 }
 

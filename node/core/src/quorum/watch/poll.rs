@@ -36,6 +36,8 @@ pub(super) struct ChangePoll {
     pub(super) kind: PollKind,
     /// The marks at the start.
     seen: Marks,
+    /// See `WatchCursor::horizon`.
+    horizon: Day,
     /// How far each replica has reported its changes.
     told: Marks,
     /// Replicas that were asked for changes and have not responded.
@@ -83,13 +85,14 @@ struct ChangesRequest {
 
 impl ChangePoll {
     /// Creates a poll, which starts when it is woken.
-    pub(super) fn new(watched: Watched, kind: PollKind, seen: Marks) -> Self {
+    pub(super) fn new(watched: Watched, kind: PollKind, seen: Marks, horizon: Day) -> Self {
         let (waiting, probed, changed, reading) = Default::default();
         Self {
             watched,
             kind,
             told: seen.clone(),
             seen,
+            horizon,
             waiting,
             probed,
             changed,
@@ -101,7 +104,7 @@ impl ChangePoll {
 
     /// Forgets all that replicas have said.
     pub(super) fn reset(&mut self) {
-        *self = Self::new(self.watched.clone(), self.kind, std::mem::take(&mut self.seen));
+        *self = Self::new(self.watched.clone(), self.kind, std::mem::take(&mut self.seen), self.horizon);
     }
 
     pub(super) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {

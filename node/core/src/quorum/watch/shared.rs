@@ -277,7 +277,7 @@ impl SharedPolls {
 
         poll.runner = Some(runner);
         let round = (!std::mem::replace(&mut poll.has_round, true)).then(|| {
-            let round = Watch::polling(poll.watched.clone(), PollKind::Round, poll.recent.marks().clone());
+            let round = Watch::polling(cluster, poll.watched.clone(), PollKind::Round, poll.recent.marks().clone());
             (round, now + poll.wait + READ_WITHIN)
         });
         if let Some(at) = poll.trim(now, &self.budget).into_iter().chain(ends_at).min() {

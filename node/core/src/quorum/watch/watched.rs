@@ -6,6 +6,7 @@ use shoal_protocol::client::KeyspaceLayout;
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{PARTITIONS_COUNT, Partition};
 use shoal_protocol::object::Conflict;
+use shoal_protocol::time::Day;
 
 use super::cursor::Marks;
 use crate::quorum::scope::local_quorum;
@@ -49,6 +50,11 @@ impl Watched {
         let [collection, key] = [&place.collection, &place.key].map(|name| Bytes::copy_from_slice(name));
         let (conflict, has_votes) = (info.spec.conflict(), info.spec.kind.has_votes());
         Ok(Self { place: Place { collection, key, ..place }, partition, conflict, has_votes, hash })
+    }
+
+    /// Returns the horizon for a cursor that is up to date.
+    pub(super) const fn horizon(&self, cluster: ClusterView<'_>) -> Day {
+        if self.has_votes { cluster.calendar.horizon } else { Day::NONE }
     }
 
     /// Returns the index of the partition, if all of it is watched.

@@ -41,6 +41,19 @@ fn the_rows_of_deleted_keys_and_refused_writes_go_and_versions_still_grow() {
     assert_eq!((again.number, kept.number), (Some(1), Some(2)));
 }
 
+#[test]
+fn a_refused_write_hides_no_purged_delete_from_a_watch() {
+    let (mut stage, core) = cluster(3, CONSISTENT);
+    decide_all(&mut stage, core, 0..1, &INCREMENT);
+    let cursor = stage.watch(core, 0, None).cursor;
+    decide_all(&mut stage, core, 0..1, &DELETE);
+    stage.purge(1);
+
+    assert_eq!(stage.decide(0, core, 0, DELETE), Ok(Err(Unmet::Absent)));
+    stage.pause(1);
+    assert_eq!(stage.watch(core, 0, cursor).rows.len(), 1);
+}
+
 fn decide_all(stage: &mut Stage, core: KeyspaceId, keys: Range<u32>, change: &Change) {
     for key in keys {
         stage.decide(0, core, key, change.clone()).unwrap().unwrap();

@@ -6,6 +6,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::object::Object;
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::{Changes, ShownRow};
 use shoal_storage::invariants::Violation;
@@ -151,13 +152,19 @@ impl ChangePoll {
 
     /// Responds with the rows read so far. The new marks stay before all changes that were not read.
     pub(super) fn finish(&mut self, cx: &OpContext<'_>) -> Step {
-        let ChangeReading { open, rows, began, .. } = std::mem::take(&mut self.reading);
+        let ChangeReading { open, mut rows, began, .. } = std::mem::take(&mut self.reading);
         for (node, lsn) in self.changed.values().chain(open.values().map(|read| &read.reporters)).flatten() {
             if let Some(seen) = self.told.get_mut(node) {
                 seen.stop_before(*lsn);
             }
         }
-        let cursor = WatchCursor { marks: std::mem::take(&mut self.told), receipt: None }.encode(self.watched.hash);
+        // Under a later horizon, such a row can have replaced a delete that the watch has not seen.
+        if self.watched.has_votes && self.horizon >= cx.cluster.calendar.horizon {
+            rows.retain(|row| !Object::decode_shared(&row.object).is_ok_and(|object| object.is_unwritten()));
+        }
+
+        let marks = std::mem::take(&mut self.told);
+        let cursor = WatchCursor { marks, receipt: None, horizon: self.horizon }.encode(self.watched.hash);
         let horizon = began.map_or(cx.cluster.calendar.horizon, |(_, horizon)| horizon);
         Step::Respond(Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })))
     }
