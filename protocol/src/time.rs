@@ -102,6 +102,13 @@ impl Calendar {
         self.today.max(Day::of(wall).min(self.trusted.unwrap_or(Day::LAST)))
     }
 
+    /// Returns `wall`, or the same time of `today` if the calendar is ahead of the date.
+    #[must_use]
+    pub fn time_at(self, wall: WallTime) -> WallTime {
+        let date = Day::of(wall).max(self.trusted.unwrap_or(Day::LAST));
+        WallTime(wall.0 + u64::from(self.today.0.saturating_sub(date.0)) * WallTime::DAY_MS)
+    }
+
     /// Returns the last day that is over. Replicas refuse the writes of actors that have ended by it.
     #[must_use]
     pub const fn closed(self) -> Day {

@@ -220,7 +220,7 @@ impl<T> Proposer<T> {
         self.metrics.prepares += 1;
         self.remembered.epochs.remove(&queue.place);
         let free = match queue.promised.max(newest.ballot.epoch()) {
-            Epoch(0) => Epoch::first(at.cluster.now.wall),
+            Epoch(0) => Epoch::first(at.cluster.calendar.time_at(at.cluster.now.wall)),
             latest => latest.next(),
         };
         queue.promised = free.max(Epoch::floor(at.cluster.calendar.today));

@@ -54,6 +54,16 @@ fn a_refused_write_hides_no_purged_delete_from_a_watch() {
     assert_eq!(stage.watch(core, 0, cursor).rows.len(), 1);
 }
 
+#[test]
+fn the_versions_of_new_keys_follow_the_time_while_the_calendar_is_ahead() {
+    let (mut stage, core) = cluster(3, CONSISTENT);
+    let versions = [0, 1, 2].map(|key| {
+        stage.pause(1);
+        stage.decide(0, core, key, INCREMENT).unwrap().unwrap().version
+    });
+    assert!(versions.is_sorted_by(|earlier, later| earlier < later), "{versions:?}");
+}
+
 fn decide_all(stage: &mut Stage, core: KeyspaceId, keys: Range<u32>, change: &Change) {
     for key in keys {
         stage.decide(0, core, key, change.clone()).unwrap().unwrap();
