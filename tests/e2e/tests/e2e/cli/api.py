@@ -147,6 +147,28 @@ def documents(shoal):
     expect(sorted(response.get("code", "") for response in responses), ["", "bad_query", "bad_request", "unmatched"])
 
 
+def consistent_expiry(shoal):
+    succeed(shoal, "PUT", "/v1/keyspaces/holds", {"consistent": True, "ttl": 3600})
+    seat, end = "/v1/data/holds/seats/1?as=document", time.time_ns() // 10**6 + 86_400_000
+
+    def expiry_after(method, parameters, body):
+        succeed(shoal, method, seat + parameters, body)
+        return succeed(shoal, "GET", seat)["lifetime"]["expires_at"]
+
+    expect(expiry_after("PUT", f"&expires_at={end}", {"for": "ada"}), end)
+    expect(expiry_after("PATCH", "", {"paid": False}), end)
+    expect(expiry_after("POST", "", {"document": {}, "lifetime": {"expires_at": end + 1}}), end + 1)
+    assert expiry_after("PUT", "", {}) < expiry_after("PUT", "&expires_in=7200", {}) < end
+    expect(shoal.call("POST", "/v1/data/holds/seats/count?expires_in=1", {"add": 1})[0], 400)
+
+    # The value ends although nobody reads it, and the key is free again.
+    events = (event for event, _, _ in shoal.events("/v1/data/holds/seats/"))
+    assert "caught_up" in events
+    succeed(shoal, "PATCH", seat + "&expires_in=1", {"paid": False})
+    assert "deleted" in events
+    succeed(shoal, "POST", seat, {"document": {"for": "eve"}, "if_absent": True})
+
+
 def transactions(shoal):
     def commit(*actions, **members):
         return shoal.call("POST", "/v1/transaction", {"actions": actions, **members})[:2]
@@ -418,6 +440,7 @@ def main():
 
     documents(shoal)
     queries(shoal)
+    consistent_expiry(shoal)
     transactions(shoal)
     groups(*(Described(sys.argv[5], description, token) for token in sys.argv[6:]))
 
