@@ -89,3 +89,8 @@ pub use watching::position::WatchPosition;
 #[cfg(all(doctest, feature = "quic"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// Compiles the Rust example of the guide to transactions.
+#[cfg(all(doctest, feature = "quic"))]
+#[doc = include_str!("../../docs/transactions.md")]
+struct TransactionsGuide;

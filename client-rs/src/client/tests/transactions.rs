@@ -66,3 +66,14 @@ async fn no_condition_or_write_is_silently_dropped() {
     assert_eq!(twice.unwrap_err().code(), "bad_request");
     assert!(cluster.log().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_error_of_the_function_is_returned_and_nothing_is_sent() {
+    let (cluster, client, key) = start(1).await;
+    let failed = client.try_transaction::<(), Box<dyn std::error::Error>>(async |tx| {
+        tx.put(&key, &1)?;
+        Err("insufficient funds".into())
+    });
+    assert_eq!(failed.await.unwrap_err().to_string(), "insufficient funds");
+    assert!(cluster.log().is_empty());
+}

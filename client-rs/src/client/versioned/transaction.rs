@@ -56,12 +56,37 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// That of the function, and then nothing is written. `conflict` if other writes came in between until the client's
-    /// deadline. Otherwise as for `commit`; the function does not run again after `unknown`.
+    /// That of the function, and then nothing is written; `try_transaction` allows other types. `conflict` if other writes came in
+    /// between until the client's deadline. Otherwise as for `commit`; the function does not run again after `unknown`.
     pub async fn transaction<T>(
         &self,
-        mut function: impl AsyncFnMut(&mut Transaction) -> Result<T, Error>,
+        function: impl AsyncFnMut(&mut Transaction) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.try_transaction(function).await
+    }
+
+    /// Like [`transaction`](Self::transaction), for a function with errors of its own.
+    ///
+    /// ```no_run
+    /// # use shoal_client::{Client, Versioned};
+    /// async fn pay(client: &Client, from: &Versioned, to: &Versioned) -> Result<(), Box<dyn std::error::Error>> {
+    ///     client.try_transaction(async |tx| {
+    ///         let balance: i64 = tx.get(from).await?.unwrap_or(0);
+    ///         if balance < 10 {
+    ///             return Err("insufficient funds".into());
+    ///         }
+    ///         tx.put(from, &(balance - 10))?;
+    ///         Ok(tx.add(to, 10, ..)?)
+    ///     }).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// As for `transaction`. After an outdated read the function runs again, whichever error it has made of that.
+    pub async fn try_transaction<T, E: From<Error>>(
+        &self,
+        mut function: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
+    ) -> Result<T, E> {
         let deadline = self.engine.deadline(None);
         let mut failures = 0;
         loop {
@@ -74,12 +99,12 @@ impl Client {
             };
             let mut result = function(&mut run).await;
             if result.is_ok() && !run.has_conflict && !run.writes.is_empty() {
-                result = run.commit().await.and(result);
+                result = run.commit().await.map_err(E::from).and(result);
             }
             if !run.has_conflict {
                 return result;
             } else if self.engine.clock.instant() >= deadline {
-                return Err(RequestError::Conflict.into());
+                return Err(Error::Request(RequestError::Conflict).into());
             }
 
             failures += 1;
