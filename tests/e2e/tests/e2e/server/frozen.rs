@@ -20,7 +20,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use shoal_gossip::{Gossip, GossipConfig, Input};
-use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, Welcome};
+use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, Welcome};
 use shoal_protocol::codec::{self, CodecError};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{Frame, FrameKind};
@@ -132,7 +132,7 @@ async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
         let mut responses = BTreeMap::new();
         for Line { frame, .. } in lines.iter().filter(|line| line.is_client) {
             if matches!(frame.kind, FrameKind::Hello | FrameKind::Request) {
-                caller.say_body(frame.kind, frame.request.0, &learned.translate(&frame.body)).await;
+                caller.say_body(frame.kind, frame.request.0, &allow_new_stamp(learned.translate(&frame.body))).await;
                 continue;
             }
             while !responses.contains_key(&frame.request) {
@@ -145,6 +145,14 @@ async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
             learned.learn(&frame.body, &response.body);
         }
     }
+}
+
+/// Lets the node replace the idempotency key of a transaction, which has the time of the recording.
+fn allow_new_stamp(body: Vec<u8>) -> Vec<u8> {
+    let Ok(mut call) = codec::decode::<ClientCall>(&body) else { return body };
+    let ClientRequest::Transaction(transaction) = &mut call.request else { return body };
+    transaction.is_sent_once = true;
+    codec::encode(&call).to_vec()
 }
 
 /// Sends each sample of a request, and expects responses that are not the refusal of an unknown request.

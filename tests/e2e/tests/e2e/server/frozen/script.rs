@@ -5,15 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use futures_util::StreamExt;
 use shoal_client::{
-    Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, ReplicationClass, Value,
-    WatchFrom,
+    Action, Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, ReplicationClass,
+    Value, WatchFrom,
 };
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::RequestId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::ServerConfig;
 use shoal_server::{RunningServer, Server};
-use shoal_sim::cluster::stage::USUAL;
+use shoal_sim::cluster::stage::{CONSISTENT, USUAL};
 use shoal_testkit::ports::Ports;
 
 use super::super::caller::{config, secret};
@@ -91,6 +91,7 @@ async fn use_everything(client: &Client) {
     client.show_keyspace("app").await.unwrap();
     client.list_keyspaces().await.unwrap();
     write_and_read(&client.keyspace("app").await.unwrap(), client).await;
+    transact(client).await;
 
     client.explain(&Address::parse("app/all/register").unwrap()).await.unwrap();
     client.routes(class).await.unwrap();
@@ -135,6 +136,21 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     let keys: BTreeSet<_> = all.scan().page().await.unwrap().rows.into_iter().map(|row| row.key).collect();
     assert_eq!(keys.len(), 4);
     assert!(all.register("counter").unwrap().update(|_: Vec<u8>| 1).await.is_err());
+}
+
+async fn transact(client: &Client) {
+    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, ..CONSISTENT.class }, ..CONSISTENT };
+    client.create_keyspace("core", spec).await.unwrap();
+    let core = client.keyspace("core").await.unwrap();
+    let [sold, order, ban] = ["sold", "order", "ban"].map(|key| core.versioned(key).unwrap());
+    let sale = [
+        Action::add(&sold, 1, ..=1),
+        Action::put(&order, "lamp").unwrap().if_absent(),
+        Action::check(&ban).if_absent(),
+    ];
+    client.commit(sale.clone()).await.unwrap();
+    assert_eq!(client.commit(sale).await.unwrap_err().code(), "refused");
+    client.snapshot([&sold, &order, &ban]).await.unwrap();
 }
 
 /// Keeps one request of each kind with its responses, one hello with its welcome, and gossip of each kind.
