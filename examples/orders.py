@@ -35,6 +35,8 @@ def quantities(items: list[dict[str, Any]]) -> Counter[str]:
     """Adds up the items by article, because a transaction has one action for each key."""
     sums = Counter[str]()
     for item in items:
+        if item["quantity"] < 1:
+            raise ValueError("a quantity must be positive")
         sums[item["sku"]] += item["quantity"]
     return sums
 
