@@ -3,6 +3,7 @@
 //! Shape: the keyspaces are saved one after the other, and several of their partitions at a time. An interrupted backup
 //! is continued and brought up to date, so the result is the same as if this command had made all of it.
 
+mod passes;
 mod transactions;
 
 use std::pin::pin;
@@ -19,8 +20,8 @@ use tokio::sync::Mutex;
 
 use super::catalog::{BackupSummary, Catalog};
 use super::lock::{RepositoryLock, STALE_AFTER};
-use super::manifest::Manifest;
-use super::partition::{Absences, KeyspaceBackup};
+use super::manifest::{Manifest, Saved};
+use super::partition::{Absences, KeyspaceBackup, ReadLimits};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
 use super::{check_nothing_left_out, indexes, policy, print, quotas};
@@ -115,11 +116,7 @@ impl Args {
         check_selection(client, repository, &chosen).await?;
         manifest.allows_partial_transactions = self.allow_partial_transactions;
         manifest.policy = policy::read(client).await?;
-        let mut quotas = quotas::read(client).await?;
-        for saved in &mut manifest.keyspaces {
-            saved.quotas = quotas.extract_if(.., |scope, _| scope.keyspace == saved.name).collect();
-            saved.indexes = indexes::read(client, &saved.name).await?;
-        }
+        read_settings(client, &mut manifest.keyspaces).await?;
         if !unaccepted_losses(status).is_empty() {
             note(
                 "warning: `shoal status` reports lost data, which this backup can lack; make a new one if the disks return",
@@ -132,7 +129,7 @@ impl Args {
         let writer = Mutex::new(BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?);
         let backup = RunningBackup { args: self, client, writer, absences: Absences::default() };
         for info in &chosen {
-            backup.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.jobs).await?;
+            backup.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.jobs.into()).await?;
             backup.writer.lock().await.store_parts().await?;
         }
         if !self.allow_partial_transactions {
@@ -162,15 +159,16 @@ impl Args {
 
 impl RunningBackup<'_> {
     /// Brings partitions of a keyspace up to date, `jobs` at a time.
-    async fn save(&self, info: &KeyspaceInfo, partitions: &[u16], jobs: u8) -> Result<(), Failure> {
+    async fn save(&self, info: &KeyspaceInfo, partitions: &[u16], jobs: usize) -> Result<(), Failure> {
         let Self { args, writer, absences, .. } = self;
         let (r, frame_bytes) =
             (args.r.filter(|_| !info.spec.kind.has_votes()), FRAME_BYTES.min(args.part_bytes as usize));
         self.in_keyspace(info, async |keyspace| {
             let bar = progress::bytes(None).with_message(format!("of {}", info.name));
-            let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, absences, bar: &bar };
+            let limits = ReadLimits::new(args.jobs.into());
+            let backup = KeyspaceBackup { keyspace, r, frame_bytes, limits, writer, absences, bar: &bar };
             let saves = stream::iter(partitions.iter().copied()).map(|index| backup.save(index));
-            let saved = saves.buffer_unordered(jobs.into()).try_collect::<()>().await;
+            let saved = saves.buffer_unordered(jobs).try_collect::<()>().await;
             bar.finish_and_clear();
             saved
         })
@@ -183,7 +181,7 @@ impl RunningBackup<'_> {
         info: &KeyspaceInfo,
         work: impl AsyncFnOnce(Keyspace) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        if !self.writer.lock().await.select(&info.name) {
+        if !self.writer.lock().await.select(info.id) {
             return Ok(T::default());
         }
         let result = match self.client.keyspace(info.name.as_str()).await {
@@ -244,6 +242,16 @@ impl FullSchedule {
         }
         Ok(manifest)
     }
+}
+
+/// Fills in the quotas and indexes of keyspaces.
+async fn read_settings(client: &Client, keyspaces: &mut [Saved]) -> Result<(), Failure> {
+    let mut quotas = quotas::read(client).await?;
+    for saved in keyspaces {
+        saved.quotas = quotas.extract_if(.., |scope, _| scope.keyspace == saved.name).collect();
+        saved.indexes = indexes::read(client, &saved.name).await?;
+    }
+    Ok(())
 }
 
 /// Checks that each keyspace of the latest backup is chosen or was dropped. Otherwise pruning would delete its last backup.

@@ -128,15 +128,6 @@ pub(super) enum Unreadable {
 impl Manifest {
     /// Creates the manifest of a full backup that follows `latest`, and has saved nothing yet.
     pub(super) fn new(cluster: String, latest: Option<&BackupId>, keyspaces: &[KeyspaceInfo], now: WallTime) -> Self {
-        let saved = |info: &KeyspaceInfo| Saved {
-            name: info.name.clone(),
-            id: info.id.to_string(),
-            settings: info.into(),
-            indexes: Vec::new(),
-            quotas: SavedQuotas::new(),
-            parts: Vec::new(),
-            partitions: vec![SavedPartition::default(); PARTITIONS_COUNT.into()],
-        };
         Self {
             shoal_backup: VERSION,
             software: env!("CARGO_PKG_VERSION").to_owned(),
@@ -147,7 +138,7 @@ impl Manifest {
             ended_at: now.0,
             policy: None,
             allows_partial_transactions: false,
-            keyspaces: keyspaces.iter().map(saved).collect(),
+            keyspaces: keyspaces.iter().map(Saved::new).collect(),
             stored_bytes: 0,
         }
     }
@@ -221,6 +212,19 @@ impl Manifest {
 }
 
 impl Saved {
+    /// Describes a keyspace of which nothing is saved yet.
+    pub(super) fn new(info: &KeyspaceInfo) -> Self {
+        Self {
+            name: info.name.clone(),
+            id: info.id.to_string(),
+            settings: info.into(),
+            indexes: Vec::new(),
+            quotas: SavedQuotas::new(),
+            parts: Vec::new(),
+            partitions: vec![SavedPartition::default(); PARTITIONS_COUNT.into()],
+        }
+    }
+
     pub(super) fn counts(&self) -> RecordCounts {
         self.frames().map(|frame| frame.counts).sum()
     }

@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 use shoal_client::{BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, Row, View};
 use shoal_protocol::id::NodeId;
 use shoal_server::json::record;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::repository::in_thread;
 use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
@@ -32,9 +32,22 @@ pub(super) struct KeyspaceBackup<'a, 'w> {
     pub(super) r: Option<u8>,
     /// Bytes of lines after which a frame ends.
     pub(super) frame_bytes: usize,
+    pub(super) limits: ReadLimits,
     pub(super) writer: &'a Mutex<BackupWriter<'w>>,
     pub(super) absences: &'a Absences,
     pub(super) bar: &'a ProgressBar,
+}
+
+/// Bounds the load of the last passes, which work on more partitions than `--jobs`.
+pub(super) struct ReadLimits {
+    scans: Semaphore,
+    keys: Semaphore,
+}
+
+impl ReadLimits {
+    pub(super) fn new(jobs: usize) -> Self {
+        Self { scans: Semaphore::new(jobs), keys: Semaphore::new(SHARED_READS_MIN.max(jobs * READS_MAX)) }
+    }
 }
 
 /// When the backup first waited for each node.
@@ -84,6 +97,8 @@ impl KeyspaceBackup<'_, '_> {
 
 impl PartitionBackup<'_, '_> {
     async fn save_whole(&mut self) -> Result<(), Failure> {
+        let shared = self.shared;
+        let _permit = shared.limits.scans.acquire().await;
         self.position = insist(async || self.reader.position().await).await?;
         self.begin(RunKind::Whole);
         self.scan(None).await
@@ -202,6 +217,8 @@ impl PartitionBackup<'_, '_> {
 
     /// Reads keys at the same time, and saves each value or its absence.
     async fn save_keys(&mut self, keys: &[(Bytes, Bytes)]) -> Result<(), Failure> {
+        let shared = self.shared;
+        let _permits = shared.limits.keys.acquire_many(u32::try_from(keys.len()).unwrap_or(1)).await;
         let mut rows = vec![None; keys.len()];
         let (mut unread, mut retries) = (Vec::from_iter(0..keys.len()), Retries::default());
         while !unread.is_empty() {
@@ -309,6 +326,8 @@ const KEYS_BYTES_MAX: usize = 32 << 20;
 const RUNS_MAX: usize = 64;
 /// Reads of changed keys at a time.
 const READS_MAX: usize = 32;
+/// The same for all partitions together, unless `--jobs` allows more. Guess.
+const SHARED_READS_MIN: usize = 1_024;
 /// Rows of a page: as many as a coordinator asks of a replica at a time, or fewer for small frames.
 const PAGE_ROWS_MAX: u32 = 2_000;
 const ROW_BYTES_MIN: usize = 100;

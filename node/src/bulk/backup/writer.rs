@@ -6,12 +6,12 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::WallTime;
 
 use super::catalog::Catalog;
 use super::lock::RepositoryLock;
-use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, SavedPartition};
+use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, Saved, SavedPartition};
 use super::repository::{CHECKPOINT, PARTS, Repository, manifest_path, unique_name};
 use crate::terminal::failure::{DAMAGED, Failure};
 
@@ -79,8 +79,9 @@ impl<'a> BackupWriter<'a> {
     }
 
     /// Makes a keyspace the current one. Returns false if it was left out.
-    pub(super) fn select(&mut self, name: &KeyspaceName) -> bool {
-        let Some(index) = self.manifest.keyspaces.iter().position(|saved| saved.name == *name) else { return false };
+    pub(super) fn select(&mut self, id: KeyspaceId) -> bool {
+        let id = id.to_string();
+        let Some(index) = self.manifest.keyspaces.iter().position(|saved| saved.id == id) else { return false };
         self.keyspace = index;
         true
     }
@@ -118,6 +119,16 @@ impl<'a> BackupWriter<'a> {
         } else {
             Ok(())
         }
+    }
+
+    /// Adds a keyspace as the current one. It replaces a dropped one of the same name.
+    pub(super) fn add_keyspace(&mut self, saved: Saved) {
+        self.keyspace = self.manifest.keyspaces.partition_point(|other| other.name < saved.name);
+        if self.manifest.keyspaces.get(self.keyspace).is_some_and(|other| other.name == saved.name) {
+            self.leave_out_keyspace();
+        }
+        self.manifest.keyspaces.insert(self.keyspace, saved);
+        self.parts.insert(self.keyspace, Vec::new());
     }
 
     /// Removes the current keyspace from the backup.

@@ -1,31 +1,29 @@
 //! Ends a backup so that it has each transaction whole or not at all.
 //!
-//! Shape: a partition is *stale* if a transaction may have prepared one of its keys after the backup's position. A *pass*
-//! saves the changes of the stale partitions, and checks again. If passes do not catch up, new transactions are paused.
+//! Shape: a partition is *stale* if a transaction may have prepared one of its keys after the backup's position, or if it has
+//! no position. `passes` decides when to save such partitions.
 //! Source: docs/design/transactions.md#backups.
-//! Invariant: success needs a check of all partitions that began after the last read, and found none stale.
 
-use std::time::{Duration, Instant};
-
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::future::try_join_all;
 use shoal_client::{BackupPosition, Keyspace, KeyspaceInfo};
-use shoal_protocol::backup::{PAUSE_COOLDOWN_FACTOR, PAUSE_MAX, PauseCommand};
+use shoal_protocol::backup::{PAUSE_MAX, PauseCommand};
 use shoal_protocol::id::PARTITIONS_COUNT;
 
-use super::RunningBackup;
+use super::passes::{self, PassSteps};
+use super::{RunningBackup, read_settings};
+use crate::bulk::backup::manifest::Saved;
 use crate::bulk::backup::partition::insist;
 use crate::terminal::failure::{BACKUP, Failure};
 use crate::terminal::output::note;
 
 struct FinalPasses<'a, 'w> {
     backup: &'a RunningBackup<'w>,
-    keyspaces: Vec<CheckedKeyspace<'a>>,
-    is_paused: bool,
+    keyspaces: Vec<CheckedKeyspace>,
 }
 
 /// A consistent keyspace of the backup.
-struct CheckedKeyspace<'a> {
-    info: &'a KeyspaceInfo,
+struct CheckedKeyspace {
+    info: KeyspaceInfo,
     /// The stale partitions at the last check.
     stale: Vec<u16>,
     /// Whether no check has found any.
@@ -35,87 +33,29 @@ struct CheckedKeyspace<'a> {
 /// Adds the missing parts of transactions to a backup that has saved the `chosen` keyspaces.
 pub(super) async fn complete(backup: &RunningBackup<'_>, chosen: &[KeyspaceInfo]) -> Result<(), Failure> {
     let consistent = chosen.iter().filter(|info| info.spec.kind.has_votes());
-    let keyspaces = consistent.map(|info| CheckedKeyspace { info, stale: Vec::new(), is_idle: true }).collect();
-    let mut passes = FinalPasses { backup, keyspaces, is_paused: false };
-    for attempt in 0..ATTEMPTS_MAX {
-        if attempt > 0 {
-            note("note: transactions have outrun the backup; trying again");
-            tokio::time::sleep(PAUSE_MAX * PAUSE_COOLDOWN_FACTOR).await;
-        }
-        if passes.catch_up().await? || passes.pause().await? {
-            if passes.keyspaces.iter().any(|keyspace| !keyspace.is_idle) {
-                warn_of_new_keyspaces(backup, chosen).await;
-            }
-            return Ok(());
-        }
+    let mut ending = FinalPasses { backup, keyspaces: consistent.cloned().map(CheckedKeyspace::new).collect() };
+    if ending.keyspaces.is_empty() || passes::run(&mut ending, backup.args.jobs.into()).await? {
+        return Ok(());
     }
 
-    let names: Vec<_> = passes.stale().map(|keyspace| format!("`{}`", keyspace.info.name)).collect();
+    let names: Vec<_> = ending.stale().map(|keyspace| format!("`{}`", keyspace.info.name)).collect();
     let (names, seconds) = (names.join(", "), PAUSE_MAX.as_secs());
     let message =
         format!("cannot save whole transactions of {names} within a pause of {seconds} s; no backup was added");
     Err(Failure::new(BACKUP, message).hint(HINT))
 }
 
-impl<'a> FinalPasses<'a, '_> {
-    /// Makes passes while they get shorter. Returns whether the backup is whole.
-    async fn catch_up(&mut self) -> Result<bool, Failure> {
-        if self.check().await? {
-            return Ok(true);
-        }
-        // The first pass can have the changes of hours, which each job keeps in memory.
-        let (mut jobs, mut previous) = (self.backup.args.jobs, Duration::MAX);
-        loop {
-            let began = Instant::now();
-            if self.pass(jobs).await? {
-                return Ok(true);
-            }
-            let took = began.elapsed();
-            if took < SHORT_PASS || took > previous / 10 * 9 {
-                return Ok(false);
-            }
-            (jobs, previous) = (if took < LONG_PASS { jobs.max(FAST_JOBS) } else { jobs }, took);
-        }
-    }
-
-    /// Makes passes during one pause. Returns whether the backup is whole.
-    async fn pause(&mut self) -> Result<bool, Failure> {
-        // Otherwise an upload could take the time of the pause.
-        self.backup.writer.lock().await.store_parts().await?;
-        let client = self.backup.client;
-        let names: Vec<_> = self.keyspaces.iter().map(|keyspace| keyspace.info.name.clone()).collect();
-        insist(async || client.pause_transactions(names.clone(), PauseCommand::Pause).await).await?;
-
-        // Open transactions end during the first check.
-        let began = Instant::now();
-        self.is_paused = true;
-        let mut is_whole = self.check().await;
-        while matches!(is_whole, Ok(false)) && began.elapsed() < PAUSE_MAX {
-            is_whole = self.pass(self.backup.args.jobs.max(FAST_JOBS)).await;
-        }
-        self.is_paused = false;
-
-        let is_resumed =
-            began.elapsed() < PAUSE_MAX && client.pause_transactions(names, PauseCommand::Resume).await.is_ok();
-        let paused = if is_resumed { began.elapsed().min(PAUSE_MAX) } else { PAUSE_MAX };
-        note(format_args!("note: paused new transactions for {} ms", paused.as_millis()));
-        is_whole
-    }
-
-    async fn pass(&mut self, jobs: u8) -> Result<bool, Failure> {
-        for keyspace in self.stale() {
-            self.backup.save(keyspace.info, &keyspace.stale, jobs).await?;
-        }
-        self.check().await
-    }
-
-    /// Finds the stale partitions, and returns whether there are none.
-    async fn check(&mut self) -> Result<bool, Failure> {
+impl PassSteps for FinalPasses<'_, '_> {
+    async fn check(&mut self, is_paused: bool) -> Result<bool, Failure> {
         let (backup, mut is_whole) = (self.backup, true);
+        if backup.args.keyspaces.is_empty() {
+            self.add_new_keyspaces().await?;
+        }
+
         // Idle keyspaces come last, because their check can also pass after the end of a pause.
         self.keyspaces.sort_by_key(|keyspace| keyspace.is_idle);
         for CheckedKeyspace { info, stale, is_idle } in &mut self.keyspaces {
-            if self.is_paused && *is_idle && !is_whole {
+            if is_paused && *is_idle && !is_whole {
                 break;
             }
             *stale = backup.in_keyspace(info, async |keyspace| stale_partitions(backup, &keyspace).await).await?;
@@ -125,45 +65,65 @@ impl<'a> FinalPasses<'a, '_> {
         Ok(is_whole)
     }
 
-    fn stale(&self) -> impl Iterator<Item = &CheckedKeyspace<'a>> {
-        self.keyspaces.iter().filter(|keyspace| !keyspace.stale.is_empty())
+    async fn save_stale(&mut self, jobs: usize) -> Result<(), Failure> {
+        for keyspace in self.stale() {
+            self.backup.save(&keyspace.info, &keyspace.stale, jobs).await?;
+        }
+        Ok(())
     }
-}
 
-async fn stale_partitions(backup: &RunningBackup<'_>, keyspace: &Keyspace) -> Result<Vec<u16>, Failure> {
-    let checks = stream::iter(0..PARTITIONS_COUNT).map(|index| async move {
-        let position: BackupPosition = backup.writer.lock().await.partition(index).position.parse().unwrap_or_default();
-        let reader = keyspace.partition_reader(index, None);
-        insist(async || reader.has_intents(&position).await).await.map(|is_stale| is_stale.then_some(index))
-    });
-    let checked: Vec<Option<u16>> = checks.buffer_unordered(CHECKS_MAX).try_collect().await?;
-    Ok(checked.into_iter().flatten().collect())
-}
-
-/// Names the consistent keyspaces that were created during a backup of all keyspaces.
-async fn warn_of_new_keyspaces(backup: &RunningBackup<'_>, chosen: &[KeyspaceInfo]) {
-    if !backup.args.keyspaces.is_empty() {
-        return;
-    }
-    for info in backup.client.list_keyspaces().await.unwrap_or_default() {
-        if info.spec.kind.has_votes() && chosen.iter().all(|saved| saved.id != info.id) {
-            note(format_args!(
-                "warning: `{}` is newer than this backup, which lacks its part of transactions",
-                info.name
-            ));
+    async fn command(&mut self, command: PauseCommand) -> Result<(), Failure> {
+        let client = self.backup.client;
+        let names: Vec<_> = self.keyspaces.iter().map(|keyspace| keyspace.info.name.clone()).collect();
+        match command {
+            PauseCommand::Pause => {
+                // Otherwise an upload could take the time of the pause.
+                self.backup.writer.lock().await.store_parts().await?;
+                insist(async || client.pause_transactions(names.clone(), command).await).await
+            }
+            PauseCommand::Resume => Ok(client.pause_transactions(names, command).await?),
         }
     }
 }
 
-const HINT: &str = "check `shoal status`, and run the command again with more --jobs or under less load; \
+impl FinalPasses<'_, '_> {
+    /// Adds the consistent keyspaces that were created during the backup. It may have read the other part of their transactions.
+    async fn add_new_keyspaces(&mut self) -> Result<(), Failure> {
+        let client = self.backup.client;
+        for info in insist(async || client.list_keyspaces().await).await? {
+            if info.spec.kind.has_votes() && self.keyspaces.iter().all(|known| known.info.id != info.id) {
+                note(format_args!("note: `{}` was created during the backup, and is saved, too", info.name));
+                // This makes the client forget a dropped keyspace of that name. Otherwise `in_keyspace` fails.
+                drop(client.show_keyspace(info.name.as_str()).await);
+                let mut saved = Saved::new(&info);
+                read_settings(client, std::slice::from_mut(&mut saved)).await?;
+                self.backup.writer.lock().await.add_keyspace(saved);
+                self.keyspaces.push(CheckedKeyspace::new(info));
+            }
+        }
+        Ok(())
+    }
+
+    fn stale(&self) -> impl Iterator<Item = &CheckedKeyspace> {
+        self.keyspaces.iter().filter(|keyspace| !keyspace.stale.is_empty())
+    }
+}
+
+impl CheckedKeyspace {
+    const fn new(info: KeyspaceInfo) -> Self {
+        Self { info, stale: Vec::new(), is_idle: true }
+    }
+}
+
+/// Checks all partitions at once. Replicas respond from memory.
+async fn stale_partitions(backup: &RunningBackup<'_>, keyspace: &Keyspace) -> Result<Vec<u16>, Failure> {
+    let checks = (0..PARTITIONS_COUNT).map(|index| async move {
+        let position: BackupPosition = backup.writer.lock().await.partition(index).position.parse().unwrap_or_default();
+        let reader = keyspace.partition_reader(index, None);
+        insist(async || reader.has_intents(&position).await).await.map(|is_stale| is_stale.then_some(index))
+    });
+    Ok(try_join_all(checks).await?.into_iter().flatten().collect())
+}
+
+const HINT: &str = "check `shoal status`, and run the command again near the nodes or under less load; \
     --allow-partial-transactions accepts a backup with parts of transactions";
-/// Pauses after which a backup fails.
-const ATTEMPTS_MAX: usize = 3;
-/// A pause has time for several such passes.
-const SHORT_PASS: Duration = Duration::from_millis(500);
-/// The keys that change in less than this time fit into memory for `FAST_JOBS` partitions.
-const LONG_PASS: Duration = Duration::from_secs(60);
-/// The least number of partitions at a time in a pass with few changes, whose time is that of its round trips. Guess.
-const FAST_JOBS: u8 = 32;
-/// Checks in flight. Replicas respond to them from memory.
-const CHECKS_MAX: usize = 128;

@@ -228,7 +228,7 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
 }
 
 #[test]
-fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_saved() {
+fn a_backup_leaves_out_a_dropped_keyspace_and_adds_a_new_consistent_one() {
     let dev = Dev::start_one();
     dev.run(&["keyspace", "create", "ahead", "--conflict", "siblings"]).ok();
     dev.run(&["import", "ahead", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
@@ -240,6 +240,10 @@ fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_sav
     let mut backup = Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
     backup.run_until(|| !parts(&dev.place, "ahead").is_empty());
     dev.run(&["keyspace", "drop", "ahead", "--yes"]).ok();
+    // The backup has not reached `core`, so no check of it will notice this transfer.
+    dev.run(&["keyspace", "create", "bank", "--consistent", "--n", "1"]).ok();
+    let transfer = br#"[{"at": "core/accounts/ada", "add": -5}, {"at": "bank/accounts/ada", "add": 5}]"#;
+    dev.place.run_with(&["transaction"], transfer).ok();
     let has_succeeded = backup.finish();
     let notes = std::io::read_to_string(backup.process.stderr.take().unwrap()).unwrap();
     assert!(has_succeeded && notes.contains("`ahead` was dropped"), "{notes}");
@@ -247,6 +251,7 @@ fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_sav
     let other = Dev::start_one();
     other.run(&["restore", dev.place.path("backup").to_str().unwrap()]).ok();
     assert_eq!(other.run(&["get", "app/users/ada"]).ok(), "1\n");
+    assert_eq!(["core/accounts/ada", "bank/accounts/ada"].map(|at| other.run(&["get", at]).ok()), ["-5\n", "5\n"]);
     assert!(!other.run(&["keyspace", "list"]).ok().contains("ahead"));
 }
 
