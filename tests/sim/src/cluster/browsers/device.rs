@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_client_wasm::replica::{Collection, Input, StoredRecord, Table, Witness};
-use shoal_client_wasm::tab::{Action, Tab};
+use shoal_client_wasm::tab::{Action, QueryError, SubscriptionState, Tab};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
 use shoal_protocol::error::RequestError;
@@ -31,6 +31,8 @@ pub(super) struct BrowserDevice {
     held: Vec<Collection>,
     store: BrowserStore,
     link: Option<BrowserLink>,
+    /// Whether the tab has reported that its node is outside of the keyspace's regions.
+    must_move: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,8 +56,17 @@ impl BrowserDevice {
         mut dice: Dice,
     ) -> Self {
         let tab = Tab::load(Vec::new(), None, dice.number(), &mut Vec::new()).expect("an empty store can be loaded");
-        let mut device =
-            Self { index, dice, has_faults: true, tab, keyspace, held, store: BrowserStore::default(), link: None };
+        let mut device = Self {
+            index,
+            dice,
+            has_faults: true,
+            tab,
+            keyspace,
+            held,
+            store: BrowserStore::default(),
+            link: None,
+            must_move: false,
+        };
         device.hold(cx);
         device
     }
@@ -141,14 +152,13 @@ impl BrowserDevice {
         // Only the response to a write without a session has a delta. It lets the changes of others show again.
         let is_exact_ack =
             matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
-        let must_move = matches!(&outcome, Outcome::Response(Err(RequestError::WrongRegion { .. })));
         let Some(frame) = link.receive(cx.world, attempt, outcome) else { return self.disconnect(cx) };
         if is_exact_ack {
             self.act_unseen(cx, "an acknowledgement", |tab, now, out| tab.received(now, &frame, out));
         } else {
             self.act(cx, |tab, now, out| tab.received(now, &frame, out));
         }
-        if must_move {
+        if std::mem::take(&mut self.must_move) {
             self.disconnect(cx);
         }
     }
@@ -295,6 +305,11 @@ impl BrowserDevice {
                     self.trace(cx, "resolves", || format!("{write:?}: {outcome:?}"));
                     cx.world.count(cx.ledger.resolve(write, &outcome));
                 }
+                Action::Delayed(RequestError::WrongRegion { .. })
+                | Action::Subscription(
+                    _,
+                    SubscriptionState::Failed(QueryError::Refused(RequestError::WrongRegion { .. })),
+                ) => self.must_move = true,
                 Action::Welcomed(_)
                 | Action::Changed(_)
                 | Action::PageChanged(_)
