@@ -152,7 +152,8 @@ fn a_single_copy_goes_on_without_a_lost_row_unless_it_is_consistent() {
     let mut sequence = Sequence { core: stage.create_as("core", KeyspaceSpec { class, ..CONSISTENT }), stage };
     sequence.stage.write(app, 0..1, None);
     assert_eq!(sequence.next(0, 0), Some(1));
-    for keyspace in [app, sequence.core] {
+    for (keyspace, is_spread) in [(app, false), (sequence.core, true)] {
+        let class = ReplicationClass { is_spread, ..class };
         lose(&mut sequence.stage, 0, &row_key(keyspace, class, 0), Loss::FlippedKey);
         sequence.after(&[Boot(0)]);
     }
