@@ -230,7 +230,8 @@ fn a_wiped_region_calls_no_write_absent_that_any_other_region_has() {
                 stage.act(act);
             }
             stage.reconnect("eu");
-            stage.pause(120);
+            // `Hush` loses requests without ending the connection, so each one waits out its timeout: 15, 60, then 240 s.
+            stage.pause(60);
             let meanwhile = stage.finds(2, shop, 0, Local);
 
             stage.act(Hear(1));
