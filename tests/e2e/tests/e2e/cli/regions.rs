@@ -50,6 +50,7 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     let (status, response) = http(dev.address(1), "GET /v1/data/people/users/ada", &[], "").unwrap();
     assert!(status == 421 && response.contains(dev.address(0)), "{response}");
 
+    run("backup init saved").ok();
     run("backup create saved --keyspace people").ok();
     run("restore saved --keyspace people --into app --as-new").fails("config", 2);
     run("restore saved --keyspace people --into copy").ok();
