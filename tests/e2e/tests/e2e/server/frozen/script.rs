@@ -155,7 +155,9 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
             FrameKind::Request => responded.contains(&id) && seen.insert(variant(&heard.frame.body)),
             // The second byte is the kind.
             FrameKind::Gossip => seen.insert(format!("gossip {}", heard.frame.body[1])),
-            FrameKind::Hello | FrameKind::Welcome | FrameKind::Goodbye | FrameKind::Trace => {
+            // If both nodes connect at once, the first hello and the first welcome can come from the same one.
+            FrameKind::Hello => true,
+            FrameKind::Welcome | FrameKind::Goodbye | FrameKind::Trace => {
                 seen.insert(format!("{:?}", heard.frame.kind))
             }
         };
