@@ -13,13 +13,14 @@ from shoal_client._calls import Sleep, Start, Step
 
 
 class Regions(unittest.TestCase):
-    def connect(self, **options: Any) -> Client:
+    def connect(self, urls: str = "http://us1,http://eu1,http://eu2", **options: Any) -> Client:
         self.now = 1.0
         self.down: set[str] = set()
+        self.delays: dict[str, float] = {}
         self.unavailable: set[str] = set()
         self.settings: dict[str, object] = {"regions": ["us", "eu"]}
         self.sent: list[httpx.Request] = []
-        client = Client("http://us1,http://eu1,http://eu2", transport=httpx.MockTransport(self.respond), **options)
+        client = Client(urls, transport=httpx.MockTransport(self.respond), **options)
         client._cluster.node, usual = 0, client._perform
 
         def perform(step: Step, held: ExitStack) -> Any:
@@ -36,6 +37,10 @@ class Regions(unittest.TestCase):
     def respond(self, request: httpx.Request) -> httpx.Response:
         region = request.url.host[:2]
         self.now += 0.08 if region == "us" else 0.001
+        seconds, limit = self.delays.get(region, 0), request.extensions["timeout"]["read"]
+        self.now += min(seconds, limit)
+        if seconds > limit:
+            raise httpx.ReadTimeout("silent")
         if request.url.host in self.down:
             raise httpx.ConnectError("down")
         headers = {"Shoal-Region": region}
@@ -70,6 +75,17 @@ class Regions(unittest.TestCase):
             self.now += 40
             self.assertEqual(client.get("app/k").value, region)
             self.assertEqual(self.sent[-1].headers["Shoal-Context"], "POST")
+
+    def test_a_silent_region_leaves_time_for_a_far_one(self) -> None:
+        client = self.connect("http://us1,http://eu1,http://eu2,http://eu3", timeout=2)
+        client.get("app/k")
+        self.delays = {"eu": 60, "us": 0.25}
+        self.assertEqual(client.get("app/k").value, "us")
+
+    def test_without_failover_no_other_region_replaces_a_misspelled_one(self) -> None:
+        self.assertEqual(self.connect(region="usa").get("app/k").value, "eu")
+        with self.assertRaisesRegex(ShoalError, "config.*usa"):
+            self.connect(region="usa", failover=False).get("app/k")
 
     def test_nothing_leaves_the_region_without_failover_or_in_a_confined_keyspace(self) -> None:
         for is_confined in False, True:

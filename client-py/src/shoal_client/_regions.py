@@ -22,8 +22,8 @@ Level = Literal["local", "global", "each"]
 #: Round trips that differ by less are equal, and the order of the URLs decides.
 MARGIN_SECONDS = 0.01
 RETURN_SECONDS = 60
-#: A request turns to the next region after this many nodes. More silent ones would use up its time.
-FAILURES_MAX = 3
+#: A request turns to the next region after this many nodes. A third silent one would leave it a tenth of its time.
+FAILURES_MAX = 2
 #: Reads name the latest write to this many keys, for this long.
 WRITTEN_KEYS_MAX = 10_000
 WRITTEN_SECONDS = 600
@@ -63,6 +63,8 @@ class Regions:
         area, ranking = settings.get("regions", []), [*self.ranking]
         allowed = area if settings.get("confined") else []
         if not self.failover and not settings.get("consistent"):
+            if self.preferred and len(self.measured) == len(nodes) and not self.reaches([self.preferred]):
+                raise ShoalError("config", f"none of the client's URLs leads to the region {self.preferred}")
             allowed = [region for region in ranking if region in area][:1] or allowed
         if not (usable := [node for node in nodes if not allowed or self.of(node) in allowed]):
             code = "wrong_region" if len(self.measured) == len(nodes) else "connect"
