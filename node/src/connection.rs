@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 use shoal_protocol::address::Address;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::region::Level;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::Settings;
@@ -150,7 +151,7 @@ impl Connect {
     async fn reach(&self, builder: shoal_client::Builder, url: &ClusterUrl) -> Result<Client, Failure> {
         let url = url.to_string();
         let mut connecting = pin!(builder.connect(&url));
-        let Some(via) = &self.via else { return Ok(connecting.await?) };
+        let Some(via) = &self.via else { return self.enter_region(connecting.await?).await };
         let known = Self { via: None, ..self.clone() }.url().map(|url| url.addresses.join(", "));
         let check = known.map_or_else(|_| String::new(), |known| format!("; the cluster's URL names {known}"));
 
@@ -166,6 +167,16 @@ impl Connect {
                 .hint(format_args!("check the host and port of --via, and that the node runs{check}")),
             _ => error.into(),
         })
+    }
+
+    /// Applies `--via-region` also to commands that name no keyspace. A client learns the regions from the routes of any class.
+    async fn enter_region(&self, client: Client) -> Result<Client, Failure> {
+        let Some(region) = &self.via_region else { return Ok(client) };
+        let routes = client.routes(ReplicationClass::new(3, 0, 0)).await?;
+        if routes.nodes.iter().all(|node| node.region != *region) {
+            return Err(Failure::new(CONFIG, format!("the cluster has no region `{region}`")));
+        }
+        Ok(client)
     }
 
     /// Runs `work` in the stored session.

@@ -154,6 +154,10 @@ impl From<shoal_client::Error> for Failure {
             "quota_exceeded" if failure.exceeds(Quota::Watches) => {
                 failure.hint("a watch of a keyspace counts as 256; watch a collection, or raise --watches")
             }
+            "unavailable" if failure.message.contains(" in region `") => failure.hint(
+                "`shoal region status` shows which regions respond; `--level local` needs only one, with weaker \
+                 guarantees, and `--via-region` chooses it",
+            ),
             "unavailable" => failure.hint(
                 "`shoal status` shows which nodes are down or have lost data; unless the keyspace is consistent, \
                  `--w 1` (writes) or `--r 1` (reads) needs only one replica, with weaker guarantees",

@@ -38,6 +38,9 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
     }
     let status: Value = serde_json::from_str(&run("region status --json").ok()).unwrap();
     assert_eq!(status["regions"][0], json!({ "name": "ap", "nodes": 1, "responded": 1, "areas": ["default"] }));
+    let status: Value = serde_json::from_str(&run("status --via-region ap --json").ok()).unwrap();
+    assert_eq!(status["name"], "n3");
+    run("status --via-region mars").fails("config", 2);
 }
 
 #[test]
