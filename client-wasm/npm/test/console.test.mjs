@@ -431,11 +431,12 @@ test('regions are drawn with their round trips, and a silent one has an unknown 
   const link = (from, to) => ({ from, to, round_trip_us: [from, to].includes('ap') ? null : 80_000, lag_s: from === 'ap' ? null : 0.1, compared_s: 240 });
   const links = regions.flatMap((from) => regions.filter((to) => to !== from).map((to) => link(from.name, to.name)));
   const responses = {
-    '/v1/status': () => ({ json: { ...status, members: status.members.map((member) => ({ ...member, region: 'eu' })) } }),
+    '/v1/status': () => ({ json: { ...status, members: status.members.map((member) => ({ ...member, ...(member.name === 'n3' ? { region: 'ap', state: 'down' } : { region: 'eu' }) })) } }),
     '/v1/regions': () => ({ json: { regions, links } }),
   };
   const page = await tab(t, '', { responses });
   await page.locator('#regions svg', { hasText: '80 ms' }).waitFor();
+  await page.getByText('Region ap is down or cut off.').waitFor();
   assert.equal(await page.locator('#regions line.bad').count(), 2);
   assert.match(await page.locator('#regions tr', { hasText: 'ap → eu' }).textContent(), /unknown/);
   await pictures(page, 'overview-regions');

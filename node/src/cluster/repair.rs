@@ -50,7 +50,7 @@ async fn status(args: Args, connect: &Connect, out: &mut Output) -> Result<(), F
     let names = Names::of(&views);
 
     if out.is_json() {
-        return out.document(&reports::repair(&views));
+        return out.document(&reports::repair(&views, args.partitions));
     }
     if args.partitions {
         return out.table(&partitions_table(&views, &names));
@@ -210,7 +210,11 @@ mod tests {
         assert_eq!(table[1], ["a", "b", "n=3 r=majority w=2", "7", "5 s ago"]);
         assert_eq!(table[2][4], "not in 40 s");
         assert_eq!(handoff_table(&views, &names).len(), 1);
-        assert_eq!(reports::repair(&views)[1]["responded"], false);
+        assert_eq!(reports::repair(&views, false)[1]["responded"], false);
+        for is_listed in [false, true] {
+            let document = reports::repair(&views, is_listed);
+            assert_eq!(document[0]["report"]["anti_entropy"]["partitions"].is_array(), is_listed);
+        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(super) async fn regions(caller: HttpCaller) -> Result<Json<RegionsDocument>,
 }
 
 pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
-    Ok(Json(reports::repair(&views(&caller).await?)))
+    Ok(Json(reports::repair(&views(&caller).await?, false)))
 }
 
 /// Returns the collections that receive most requests on this node, the largest ones that it holds, and its rows of

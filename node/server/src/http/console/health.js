@@ -30,7 +30,7 @@ export function nodesOf({ status, views, layouts, repair }) {
 
 // Returns what a person should know, the worst first. There is always one finding at least.
 export function findings(cluster) {
-  const found = [ofOwnNode, ofAbsence, ofMajority, ofLinks, ofRepair, ofMovement, ofRedundancy].flatMap((judge) => judge(cluster)).filter(Boolean);
+  const found = [ofOwnNode, ofRegions, ofAbsence, ofMajority, ofLinks, ofRepair, ofMovement, ofRedundancy].flatMap((judge) => judge(cluster)).filter(Boolean);
   if (found.length > 0) return found.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
   if (cluster.isLimited) return [{ level: '', title: `${cluster.status.name} sees no fault.`, advice: 'To see more of the cluster, the token needs the grant read:*.' }];
   const responding = cluster.nodes.length === 1 ? 'The only node responds' : `All ${cluster.nodes.length} nodes respond and reach each other`;
@@ -58,8 +58,17 @@ function ofOwnNode({ status, failures, isLimited }) {
   ];
 }
 
+// Returns whether all nodes in the region of a node are down.
+const isInLostRegion = ({ member }, nodes) => member?.region && nodes.every((node) => node.isDown || node.member?.region !== member.region);
+
+function ofRegions({ nodes }) {
+  const lost = new Set(nodes.filter((node) => isInLostRegion(node, nodes)).map((node) => node.member.region));
+  const advice = 'The other regions still serve their keyspaces at the level local. Requests that need this one fail.';
+  return [...lost].map((name) => ({ level: 'bad', title: `Region ${name} is down or cut off.`, advice, runbook: 'lost-region' }));
+}
+
 function ofAbsence({ nodes }) {
-  const absent = nodes.filter((node) => !node.responds);
+  const absent = nodes.filter((node) => !node.responds && !isInLostRegion(node, nodes));
   if (absent.length === 0) return [];
   const isDown = absent.every((node) => node.isDown);
   const title = isDown ? `${subject(absent, 'is', 'are')} down.` : `${subject(absent, 'does', 'do')} not respond.`;

@@ -51,13 +51,13 @@ function seen(viewer, subject) {
 
 function repairRow({ name, report }) {
   if (!report) return [name, badge('no response', 'bad'), ...Array.from({ length: 4 }, () => faint('?'))];
-  const clean = report.anti_entropy.filter((one) => one.clean_s !== null);
+  const { pairs, clean, oldest_clean_s: oldest } = report.anti_entropy;
   const pending = report.pending_handoffs.filter((one) => one.hints.keys + one.partitions.length > 0);
   const handoff = ({ to, hints }) => (hints.keys > 0 ? `${to} (${counted(hints.keys, 'hint')})` : to);
   return [
     name,
-    make('span', { class: clean.length < report.anti_entropy.length && 'warn' }, `${clean.length} of ${report.anti_entropy.length}`),
-    clean.length > 0 ? `${span(Math.max(...clean.map((one) => one.clean_s)))} ago` : faint('–'),
+    make('span', { class: clean < pairs && 'warn' }, `${clean} of ${pairs}`),
+    clean > 0 ? `${span(oldest)} ago` : faint('–'),
     pending.length > 0 ? make('span', { class: 'warn' }, pending.map(handoff).join(', ')) : faint('no node'),
     bytes(total(Object.values(report.repaired), (amount) => amount.bytes)),
     make('span', { class: report.damaged_rows > 0 ? 'bad' : 'faint' }, number(report.damaged_rows)),

@@ -24,10 +24,10 @@ impl Names {
     }
 }
 
-/// Describes the repair on every node.
-pub fn repair(views: &[RepairView]) -> Json {
+/// Describes the repair on every node. `lists_partitions` adds an entry for each partition and peer, which makes megabytes.
+pub fn repair(views: &[RepairView], lists_partitions: bool) -> Json {
     let names = Names::of(views);
-    views.iter().map(|view| document(view, &names)).collect()
+    views.iter().map(|view| document(view, &names, lists_partitions)).collect()
 }
 
 /// Describes the rate limit of a node.
@@ -52,7 +52,7 @@ pub fn total_progress(views: &[RepairView]) -> RepairProgress {
     }
 }
 
-fn document(view: &RepairView, names: &Names) -> Json {
+fn document(view: &RepairView, names: &Names, lists_partitions: bool) -> Json {
     let amount = |amount: &Amount| json!({ "keys": amount.keys, "bytes": amount.bytes });
     let partition = |partition: &Partition| {
         let class = partition.class;
@@ -81,8 +81,13 @@ fn document(view: &RepairView, names: &Names) -> Json {
 
     let report = view.report.as_ref().map(|report| {
         let repaired = report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
+        let clean = || report.anti_entropy.iter().filter_map(|one| one.clean_s);
+        let partitions = lists_partitions.then(|| report.anti_entropy.iter().map(exchange).collect::<Vec<_>>());
         json!({
-            "anti_entropy": report.anti_entropy.iter().map(exchange).collect::<Vec<_>>(),
+            "anti_entropy": {
+                "pairs": report.anti_entropy.len(), "clean": clean().count(), "oldest_clean_s": clean().max(),
+                "partitions": partitions,
+            },
             "pending_handoffs": report.pending_handoffs.iter().map(pending).collect::<Vec<_>>(),
             "unsettled": report.unsettled_count,
             "repaired": repaired.collect::<serde_json::Map<_, _>>(),

@@ -87,8 +87,8 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
 
     servers.start_again(away);
     let is_compared = |view: &Value| {
-        let mut pairs = view["report"]["anti_entropy"].as_array().unwrap().iter();
-        view["report"]["failing"] == json!([]) && pairs.all(|pair| pair["clean_s"].is_u64())
+        let count = |name: &str| view["report"]["anti_entropy"][name].as_u64().unwrap();
+        view["report"]["failing"] == json!([]) && count("clean") == count("pairs")
     };
     let has_all = |status: &Value| {
         responded_count(status) == 4
