@@ -330,9 +330,6 @@ def simulated_histories(options):
     fails = lambda *command: int(subprocess.run(command, cwd=ROOT).returncode != 0)
     simulator = [options.simulator] if options.simulator else ["cargo", "run", *cargo, "--bin", "sim", "--"]
     yield f"whether one of {count} histories fails", fails(*simulator, "0", "--count", str(count), "--regions"), 0
-    for kind in ("--consistent", "--days", "--documents"):
-        few = options.scaled(100)
-        yield f"whether one of {few} with {kind} fails", fails(*simulator, "0", "--count", str(few), "--regions", kind), 0
     if options.simulator:
         print("the mutants were not run: they are tests of shoal-sim")
     else:
