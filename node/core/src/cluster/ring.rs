@@ -84,6 +84,13 @@ impl Ring {
         self.area(class).regions()
     }
 
+    /// Returns the first region of a class whose area has lost all its members.
+    pub(crate) fn removed_region(&self, class: ReplicationClass) -> Option<&str> {
+        let first = self.layout.intent().area(class.area)?.regions.first()?;
+        // An area without members has one empty set, whose region has no name.
+        (!first.is_empty() && self.regions(class).all(str::is_empty)).then_some(first.as_str())
+    }
+
     /// Returns the replica sets of a partition, in the order of its area. There is at least one.
     pub fn sets(&self, partition: Partition) -> impl ExactSizeIterator<Item = ReplicaSet<'_>> + Clone {
         self.area(partition.class).sets(partition.class, partition.index)

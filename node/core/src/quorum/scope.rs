@@ -124,7 +124,8 @@ impl Scope {
         }
 
         if tally.is_empty() {
-            return Err(RequestError::Unavailable { replied: 0, needed: 1, region: None });
+            let region = cluster.rings.target().removed_region(partition.class).map(str::to_owned);
+            return Err(RequestError::Unavailable { replied: 0, needed: 1, region });
         }
         Ok((tally, weak))
     }

@@ -32,14 +32,9 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     pub(super) fn region_warnings(&self, audience: Audience) -> Vec<String> {
-        let (mut warnings, regions) = (Vec::new(), self.other_regions());
-        let Some(rings) = self.view.rings.filter(|_| !regions.is_empty()) else { return warnings };
-        for (region, _) in regions.iter().filter(|(_, nodes)| nodes.is_disjoint(self.view.alive)) {
-            warnings.push(format!(
-                "region `{region}` cannot be reached: its writes and tombstone GC wait; repair the network; if it will not \
-                 return, run `shoal region remove {region} --accept-data-loss` (docs/runbooks/lost-region.md)"
-            ));
-        }
+        let Some(rings) = self.view.rings else { return Vec::new() };
+        let regions = self.other_regions();
+        let mut warnings = unreachable_warnings(rings.target().layout().members().len(), &regions, self.view.alive);
 
         let farthest = regions.values().filter_map(|nodes| self.round_trip(nodes)).max();
         if let Some(bytes) = self.view.own.small_window_bytes.filter(|_| farthest >= Some(LONG_ROUND_TRIP)) {
@@ -51,6 +46,16 @@ impl<T: Copy> ReportView<'_, T> {
         }
 
         for info in self.view.metadata.keyspaces().values() {
+            if let Some(region) = rings.target().removed_region(info.spec.class) {
+                let subject = match audience {
+                    Audience::Anyone => "a keyspace".to_owned(),
+                    Audience::Readers => format!("the keyspace `{}`", info.name),
+                };
+                warnings.push(format!(
+                    "{subject} has no replicas, because region `{region}` was removed: its requests fail; drop it, create it \
+                     in another region, and restore it from a backup (docs/runbooks/lost-region.md#it-will-not-return)"
+                ));
+            }
             if info.spec.class.is_spread && rings.target().regions(info.spec.class).count() == 2 {
                 let subject = match audience {
                     Audience::Anyone => "a consistent keyspace".to_owned(),
@@ -81,5 +86,53 @@ impl<T: Copy> ReportView<'_, T> {
     }
 }
 
+/// Warns of each of the `others` regions that is silent. A removal needs no majority and gives up data, so it is suggested
+/// only if the silent side is the smaller one, in nodes and in regions.
+fn unreachable_warnings(
+    members_count: usize,
+    others: &BTreeMap<&str, BTreeSet<NodeId>>,
+    alive: &BTreeSet<NodeId>,
+) -> Vec<String> {
+    let silent = || others.iter().filter(|(_, nodes)| nodes.is_disjoint(alive));
+    let silent_nodes_count: usize = silent().map(|(_, nodes)| nodes.len()).sum();
+    let is_majority = 2 * silent_nodes_count < members_count && 2 * silent().count() <= others.len();
+    let warning = |region: &str| {
+        let advice = if is_majority {
+            format!("if it will not return, run `shoal region remove {region} --accept-data-loss`")
+        } else {
+            format!(
+                "this side is not a majority and may be the one that is cut off, so check from inside `{region}` whether it still runs"
+            )
+        };
+        format!(
+            "region `{region}` cannot be reached: its writes and tombstone GC wait; repair the network; {advice} \
+             (docs/runbooks/lost-region.md)"
+        )
+    };
+    silent().map(|(region, _)| warning(region)).collect()
+}
+
 /// From this round trip on, the buffer of a kernel without tuning allows less than 8 MB/s.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_larger_side_of_a_split_suggests_a_removal() {
+        // The nodes in this region, in us and in ap; whether us responds; the suggested removals and the cautions.
+        for ([own, us, ap], reaches_us, expected) in [
+            ([3, 3, 3], true, [1, 0]),
+            ([3, 3, 3], false, [0, 2]),
+            ([5, 1, 1], false, [0, 2]),
+            ([1, 1, 2], true, [0, 1]),
+        ] {
+            let nodes = |first: u64, count: usize| (first..).take(count).map(NodeId).collect::<BTreeSet<_>>();
+            let others = BTreeMap::from([("us", nodes(10, us)), ("ap", nodes(20, ap))]);
+            let warnings = unreachable_warnings(own + us + ap, &others, &nodes(10, usize::from(reaches_us))).concat();
+            let counts = ["region remove", "the one that is cut off"].map(|words| warnings.matches(words).count());
+            assert_eq!(counts, expected, "{warnings}");
+        }
+    }
+}

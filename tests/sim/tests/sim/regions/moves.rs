@@ -115,14 +115,20 @@ fn a_region_that_returns_after_it_was_given_up_keeps_the_only_copy() {
     stage.write_at(2, shop, 0, Level::Local).unwrap();
     stage.cut_off("ap");
     stage.pause(60);
+    let is_warned = |stage: &Stage| stage.warnings(0).contains("has no replicas, because region `ap` was removed");
+    assert!(!is_warned(&stage));
     stage.change_layout(0, LayoutChange::RemoveRegion { region: "ap".into(), accept_data_loss: true }).unwrap();
     stage.pause(10);
+    assert!(is_warned(&stage));
     stage.reconnect("ap");
     stage.pause(60);
+    let unavailable = RequestError::Unavailable { replied: 0, needed: 1, region: Some("ap".into()) };
+    assert_eq!(stage.finds(0, shop, 0, Level::Local), Err(unavailable));
 
     stage.change_layout(0, LayoutChange::SetArea(Area::new("shop", ["eu"]))).unwrap();
     stage.pause(120);
     assert_eq!(stage.finds(0, shop, 0, Level::Local), Ok(true));
+    assert!(!is_warned(&stage));
 }
 
 #[test]
