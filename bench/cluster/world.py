@@ -161,7 +161,8 @@ def until(what, is_reached, pause=0.25):
 
 
 def ready(node):
-    until(f"{node.name} is ready", lambda: request(node, "GET", "/readyz").status == 200)
+    """Waits for the probe that paces a rolling update in Kubernetes."""
+    until(f"{node.name} is ready", lambda: request(node, "GET", "/readyz?exclude=peers").status == 200)
 
 
 def together(work, items):

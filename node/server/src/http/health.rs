@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::Registry;
 use shoal_protocol::access::Right;
-use shoal_protocol::client::MemberStatus;
+use shoal_protocol::client::Status;
 
 use super::caller::HttpCaller;
 use super::metrics::NodeCollector;
@@ -26,7 +26,10 @@ pub(super) async fn ready(
 ) -> Response {
     let verdict = match site.status(link.permit.unauthenticated()).await {
         Some(status) if uri.query() == Some("exclude=peers") => status.ready,
-        Some(status) => status.ready.and(status.serving).and_then(|()| check_peers(&status.members)),
+        Some(status) => {
+            let peers = check_peers(&status);
+            status.ready.and(status.serving).and(peers)
+        }
         None => Err("the node is stopping".into()),
     };
     match verdict {
@@ -35,9 +38,12 @@ pub(super) async fn ready(
     }
 }
 
-/// Checks that the node reaches at least half of the layout. Of two sides of a split, one thus stays ready.
-pub(super) fn check_peers(members: &[MemberStatus]) -> Result<(), String> {
-    let holders = members.iter().filter(|member| member.in_layout);
+/// Checks that the node reaches at least half of the layout's nodes in its region. Of two sides of a split, one thus stays
+/// ready, and so does a whole region that is cut off.
+pub(super) fn check_peers(status: &Status) -> Result<(), String> {
+    let own = status.members.iter().map(|member| &member.endpoint).find(|endpoint| endpoint.node == status.node);
+    let neighbors = status.members.iter().filter(|member| own.is_none_or(|own| own.region == member.endpoint.region));
+    let holders = neighbors.filter(|member| member.in_layout);
     let (count, reached_count) = (holders.clone().count(), holders.filter(|member| member.is_reachable()).count());
     if 2 * reached_count >= count {
         Ok(())

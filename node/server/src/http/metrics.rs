@@ -37,7 +37,7 @@ impl NodeCollector {
 
         let reachable = status.members.iter().filter(|member| member.is_reachable()).count();
         let own = [
-            ("ready", u64::from(status.serving.is_ok() && super::health::check_peers(&status.members).is_ok())),
+            ("ready", u64::from(status.serving.is_ok() && super::health::check_peers(status).is_ok())),
             ("members", status.members.len() as u64),
             ("members_reachable", reachable as u64),
             ("warnings", status.warnings.len() as u64),

@@ -31,6 +31,10 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
     unsynced.fails("incomplete", 4);
     assert!(unsynced.err.contains("a response of n3"), "{unsynced:?}");
 
+    // Load balancers must not leave the region when it finds itself alone.
+    while !run(&format!("{via_ap} status")).out.contains("reaches only 1 of 3 nodes") {}
+    assert_eq!(http(dev.address(2), "GET /readyz", &[], "").unwrap().0, 200);
+
     run("dev heal").ok();
     run("region sync").ok();
     for region in ["eu", "us", "ap"] {
