@@ -117,10 +117,13 @@ impl<T> Proposer<T> {
         queue.paused_until.take_if(|until| *until <= now);
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
-        if poll.untried.is_empty() {
+        let patience = poll_patience(queue.failures_count);
+        // The time to hedge is no time limit: the vote of a far replica can always come after it.
+        let is_early = poll.lasted(now) < patience && !at.cluster.farthest(queue.partition).round_trip().is_zero();
+        if poll.untried.is_empty() && !is_early {
             return self.retry(at, queue, Duration::ZERO);
         }
-        poll.wake = now + poll_patience(queue.failures_count);
+        poll.wake = now + patience;
         self.send_request(at, queue, true);
     }
 

@@ -243,6 +243,16 @@ fn a_wiped_region_calls_no_write_absent_that_any_other_region_has() {
 }
 
 #[test]
+fn a_consistent_read_waits_for_a_far_replica_if_no_other_can_be_asked() {
+    let (mut stage, stock) = shop_in(&[1, 1, 1], &["ap", "eu"], CONSISTENT);
+    stage.decide(2, stock, 0, Change::Add { by: 1, least: None, most: None }).unwrap().unwrap();
+
+    let began = stage.now();
+    stage.read_through(2, stock, 0).unwrap();
+    assert!(stage.now().since(began) < Duration::from_millis(300), "one round trip takes 220 ms");
+}
+
+#[test]
 fn a_consistent_keyspace_goes_on_within_ten_seconds_of_losing_its_first_region() {
     let (mut stage, stock) = shop_in(&[2, 2, 2], &["eu", "us", "ap"], CONSISTENT);
     let take_one_of_two = || Change::Add { by: 1, least: None, most: Some(2) };
