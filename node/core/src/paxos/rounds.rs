@@ -118,9 +118,8 @@ impl<T> Proposer<T> {
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
         let patience = poll_patience(queue.failures_count);
-        // The time to hedge is no time limit: the vote of a far replica can always come after it.
-        let is_early = poll.lasted(now) < patience && !at.cluster.farthest(queue.partition).round_trip().is_zero();
-        if poll.untried.is_empty() && !is_early {
+        // The time to hedge is no time limit: the vote of a far or slow replica can always come after it.
+        if poll.untried.is_empty() && poll.lasted(now) >= patience {
             return self.retry(at, queue, Duration::ZERO);
         }
         poll.wake = now + patience;
@@ -332,7 +331,9 @@ impl<T> Proposer<T> {
     fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
         let now = at.cluster.now.instant;
         let Some(poll) = queue.poll.take() else { return };
-        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(PAUSE_MAX);
+        // The other proposer needs two round trips.
+        let pause_max = PAUSE_MAX + 2 * at.cluster.farthest(queue.partition).round_trip();
+        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(pause_max);
         let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
 
         self.metrics.retries += 1;
