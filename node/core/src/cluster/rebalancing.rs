@@ -76,7 +76,7 @@ impl Rebalancing {
             Input::Met { peers_count } => {
                 self.is_due |= std::mem::replace(&mut self.met_count, peers_count) != peers_count
             }
-            Input::Leased => self.is_due = true,
+            Input::Leased | Input::MemberDown => self.is_due = true,
             Input::Pulled { partition, from } => self.is_due |= self.pulls.done((partition, from)),
             Input::NotPulled { partition, from } => self.is_due |= self.pulls.failed(now, (partition, from)),
             Input::LayoutsChanged => self.dropped.layouts_changed(view, out),

@@ -79,6 +79,12 @@ impl Node {
         self.cluster.peers.gossip.handle(now.instant, input, &mut outputs);
 
         for output in outputs {
+            // A member that is already down when this node first hears of it is only reported as changed.
+            if let Output::Changed(node) | Output::Down(node) | Output::Left(node) = &output
+                && !self.cluster.peers.gossip.liveness(*node).is_live()
+            {
+                self.run_rebalancing(now, rebalancing::Input::MemberDown, out);
+            }
             match output {
                 Output::Packet { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Packet(bytes) }),
                 Output::Message { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Message(bytes) }),

@@ -11,6 +11,8 @@ pub(crate) enum Input {
     Tick,
     /// The durable cluster metadata or the set of reachable nodes has changed.
     Changed,
+    /// Gossip lists a member as down or left. That causes no `Changed` if the member was already unreachable.
+    MemberDown,
     /// `Effect::WithdrawPulls` was performed.
     PullsWithdrawn,
     /// This store has met `peers_count` peers. A meeting changes no cluster metadata, so it causes no `Changed`.
