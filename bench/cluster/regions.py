@@ -71,6 +71,8 @@ def local_latency(options):
 
     with world(options.binary) as cluster:
         cluster.sync()
+        for region in REGIONS[1:]:
+            cluster.deprioritize(region)
         yield from compared("connected", load(cluster))
         cluster.dev("delay", "ap", "500ms")
         yield from compared("ap is slow", load(cluster, "--filled"))

@@ -118,11 +118,21 @@ class World:
             self.dev("start", node.name)
         together(ready, nodes)
 
+    def pids_in(self, region):
+        nodes = json.loads((self.directory / "nodes/connect-info").read_text())["nodes"]
+        return [node["pid"] for node in nodes if node["region"] == region]
+
     def kill(self, region):
         """Kills all nodes of a region at once."""
-        for node in json.loads((self.directory / "nodes/connect-info").read_text())["nodes"]:
-            if node["region"] == region:
-                os.kill(node["pid"], signal.SIGKILL)
+        for pid in self.pids_in(region):
+            os.kill(pid, signal.SIGKILL)
+
+    def deprioritize(self, region):
+        """Leaves a region only the processor time that others do not need, as if it had machines of its own."""
+        for pid in self.pids_in(region):
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                with contextlib.suppress(ProcessLookupError):
+                    os.sched_setscheduler(int(thread), os.SCHED_IDLE, os.sched_param(0))
 
     def settle(self):
         until("one layout is left", lambda: len(self.run("cluster", "status")[0]["active"]) == 1)
