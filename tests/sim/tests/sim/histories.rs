@@ -95,6 +95,12 @@ fn regions_keep_their_promises_in_histories_which_see_every_fault() {
     cover(0..300, [4, 4, 60], Options { regions: true, ..Options::default() }, REGIONS);
 }
 
+/// In this history the nodes of a lost region once stayed members, because gossip declared them down after their removal.
+#[test]
+fn removed_nodes_are_forgotten_whenever_they_are_declared_down() {
+    play([538], Options { regions: true, ..Options::default() });
+}
+
 /// All histories of days have browsers, so the lower tiers need no further ones.
 #[test]
 fn browsers_return_to_a_cluster_that_has_purged_what_they_missed() {
