@@ -128,9 +128,10 @@ impl Minter {
         before: &mut Seen,
     ) -> Result<BoundOperation, BindError> {
         let Some(session) = &mut self.session else { return Err(BindError::SessionOver) };
-        let mut apart = (entry.seen != Seen::default()).then(|| before.clone());
+        // The entry's own proofs come first: the acknowledgements of a long queue would leave no room for them.
+        let mut apart = (entry.seen != Seen::default()).then(|| entry.seen.clone());
         if let Some(seen) = &mut apart {
-            seen.merge(&entry.seen);
+            seen.merge(before);
         }
         let seen = apart.as_mut().unwrap_or(before);
         seen.drop_unproven(session.grant().actor);
