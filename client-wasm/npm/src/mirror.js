@@ -225,10 +225,11 @@ class Rows extends Observable {
     return () => this.#followers.delete(onKey);
   }
 
-  // Shows a write. Returns a function that ends this, to be called when the write is durable or refused.
-  write(write) {
+  // Shows a write, after all others but those that `isLater` selects. Returns a function that ends this, to be called when the
+  // write is durable or refused.
+  write(write, isLater) {
     const { key } = write;
-    this.#changeOwn(key, (own) => [...own, write]);
+    this.#changeOwn(key, (own) => (isLater ? [...own.filter((one) => !isLater(one)), write, ...own.filter(isLater)] : [...own, write]));
     return () => this.#own.get(key)?.includes(write) && this.#changeOwn(key, (own) => own.filter((one) => one !== write));
   }
 

@@ -375,20 +375,24 @@ export class Shoal extends Observable {
   };
 
   // Shows a write until the engine has stored or refused it.
-  #show(write, written) {
+  #show(write, written, isLater) {
     this.#writes.set(write.id, written);
-    if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write);
+    if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write, isLater);
   }
 
   #showOutbox([rejected, records, isFull], isAll) {
     this.#isInboxFull = isFull;
     this.outbox.show(rejected, records, isAll);
+    // A page can write before it hears of older parked writes. They must show in the order of the inbox.
+    const isLater = ({ id }) => this.#untaken.has(id) && !this.#writes.get(id)?.isListed;
     for (const [, record] of records) {
       const { write, failure } = record || {};
-      if (!write || failure || this.#writes.has(write.id)) continue;
-      const written = new Write();
+      if (!write || failure) continue;
+      const written = this.#writes.get(write.id) ?? new Write();
+      written.isListed = true;
+      if (this.#writes.has(write.id)) continue;
       written.ignore();
-      this.#show(write, written);
+      this.#show(write, written, isLater);
     }
   }
 
@@ -574,6 +578,8 @@ class Write {
   promise = Object.defineProperty(this.#durable.promise, 'acked', { get: () => ((this.isUnwatched = false), this.ignore(), this.#acked.promise) });
   // Stops showing the write before the leading tab has reported it.
   hide = () => {};
+  // Whether the leading tab has listed the write among the parked ones.
+  isListed = false;
 
   constructor() {
     this.#acked.promise.catch(() => {});

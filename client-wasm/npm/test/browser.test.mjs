@@ -243,22 +243,23 @@ test('on a first start without any node, writes are stored and show in all tabs,
   t.after(own.close);
   let isCut = true;
   await context.route('**/shoal.json', (route) => (isCut ? route.abort() : route.continue()));
-  const start = async () => {
+  const start = async (updates = false) => {
     const page = await context.newPage();
     await page.goto(`${own.url}/shoal/demo/blank.html`);
-    await page.evaluate(async (nodes) => {
+    await page.evaluate(async ([nodes, updates]) => {
       const { open, add } = await import('/shoal/index.js');
       Object.assign(globalThis, { add, shoal: open({ nodes }) });
       globalThis.notes = shoal.documents('docs/first');
+      // Before this tab has heard of the insert.
+      if (updates) await notes.update('a', { n: add(1) });
       await shoal.collection('app/first').counter('starts').add(1);
-    }, cluster.url(0));
+    }, [cluster.url(0), updates]);
     return page;
   };
   const first = await start();
   await first.evaluate(() => Promise.all([notes.insert({ id: 'a', n: 1 }), shoal.documents('later/first').insert({ id: 'b', text: 'kept' })]));
   await first.close();
-  const tabs = [await start(), await start()];
-  await tabs[1].evaluate(() => notes.update('a', { n: add(1) }));
+  const tabs = [await start(), await start(true)];
   const seen = () => [notes.state, notes.live().value, shoal.status.pending, shoal.status.auth];
   for (const page of tabs) await until(page, seen, ['loading', [{ n: 2, id: 'a' }], 6, 'unknown']);
   isCut = false;
