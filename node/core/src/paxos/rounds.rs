@@ -122,10 +122,12 @@ impl<T> Proposer<T> {
         queue.paused_until.take_if(|until| *until <= now);
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
-        if poll.untried.is_empty() {
+        let patience = poll_patience(queue.failures_count);
+        // The time to hedge is no time limit: the vote of a far or slow replica can always come after it.
+        if poll.untried.is_empty() && poll.lasted(now) >= patience {
             return self.retry(at, queue, Duration::ZERO);
         }
-        poll.wake = now + poll_patience(queue.failures_count);
+        poll.wake = now + patience;
         self.send_request(at, queue, true);
     }
 
@@ -324,7 +326,9 @@ impl<T> Proposer<T> {
     fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
         let now = at.cluster.now.instant;
         let Some(poll) = queue.poll.take() else { return };
-        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(PAUSE_MAX);
+        // The other proposer needs two round trips.
+        let pause_max = PAUSE_MAX + 2 * at.cluster.farthest(queue.partition).round_trip();
+        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(pause_max);
         let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
 
         self.metrics.retries += 1;

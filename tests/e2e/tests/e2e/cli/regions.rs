@@ -31,6 +31,10 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
     unsynced.fails("incomplete", 4);
     assert!(unsynced.err.contains("a response of n3"), "{unsynced:?}");
 
+    // Load balancers must not leave the region when it finds itself alone.
+    while !run(&format!("{via_ap} status")).out.contains("reaches only 1 of 3 nodes") {}
+    assert_eq!(http(dev.address(2), "GET /readyz", &[], "").unwrap().0, 200);
+
     run("dev heal").ok();
     run("region sync").ok();
     for region in ["eu", "us", "ap"] {
@@ -38,6 +42,9 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
     }
     let status: Value = serde_json::from_str(&run("region status --json").ok()).unwrap();
     assert_eq!(status["regions"][0], json!({ "name": "ap", "nodes": 1, "responded": 1, "areas": ["default"] }));
+    let status: Value = serde_json::from_str(&run("status --via-region ap --json").ok()).unwrap();
+    assert_eq!(status["name"], "n3");
+    run("status --via-region mars").fails("config", 2);
 }
 
 #[test]
@@ -50,6 +57,7 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     let (status, response) = http(dev.address(1), "GET /v1/data/people/users/ada", &[], "").unwrap();
     assert!(status == 421 && response.contains(dev.address(0)), "{response}");
 
+    run("backup init saved").ok();
     run("backup create saved --keyspace people").ok();
     run("restore saved --keyspace people --into app --as-new").fails("config", 2);
     run("restore saved --keyspace people --into copy").ok();
