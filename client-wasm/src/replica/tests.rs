@@ -4,6 +4,7 @@ mod browser;
 mod crowded;
 mod documents;
 mod offline;
+mod proofs;
 mod server;
 mod store;
 

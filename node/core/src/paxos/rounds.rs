@@ -122,10 +122,12 @@ impl<T> Proposer<T> {
         queue.paused_until.take_if(|until| *until <= now);
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
-        if poll.untried.is_empty() {
+        let patience = poll_patience(queue.failures_count);
+        // The time to hedge is no time limit: the vote of a far or slow replica can always come after it.
+        if poll.untried.is_empty() && poll.lasted(now) >= patience {
             return self.retry(at, queue, Duration::ZERO);
         }
-        poll.wake = now + poll_patience(queue.failures_count);
+        poll.wake = now + patience;
         self.send_request(at, queue, true);
     }
 
@@ -220,7 +222,7 @@ impl<T> Proposer<T> {
         self.metrics.prepares += 1;
         self.remembered.epochs.remove(&queue.place);
         let free = match queue.promised.max(newest.ballot.epoch()) {
-            Epoch(0) => Epoch::first(at.cluster.now.wall),
+            Epoch(0) => Epoch::first(at.cluster.calendar.time_at(at.cluster.now.wall)),
             latest => latest.next(),
         };
         queue.promised = free.max(Epoch::floor(at.cluster.calendar.today));
@@ -324,7 +326,9 @@ impl<T> Proposer<T> {
     fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
         let now = at.cluster.now.instant;
         let Some(poll) = queue.poll.take() else { return };
-        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(PAUSE_MAX);
+        // The other proposer needs two round trips.
+        let pause_max = PAUSE_MAX + 2 * at.cluster.farthest(queue.partition).round_trip();
+        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(pause_max);
         let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
 
         self.metrics.retries += 1;

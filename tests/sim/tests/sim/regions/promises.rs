@@ -230,7 +230,8 @@ fn a_wiped_region_calls_no_write_absent_that_any_other_region_has() {
                 stage.act(act);
             }
             stage.reconnect("eu");
-            stage.pause(120);
+            // `Hush` loses requests without ending the connection, so each one waits out its timeout: 15, 60, then 240 s.
+            stage.pause(60);
             let meanwhile = stage.finds(2, shop, 0, Local);
 
             stage.act(Hear(1));
@@ -239,6 +240,16 @@ fn a_wiped_region_calls_no_write_absent_that_any_other_region_has() {
             meanwhile != Ok(false)
         });
     }
+}
+
+#[test]
+fn a_consistent_read_waits_for_a_far_replica_if_no_other_can_be_asked() {
+    let (mut stage, stock) = shop_in(&[1, 1, 1], &["ap", "eu"], CONSISTENT);
+    stage.decide(2, stock, 0, Change::Add { by: 1, least: None, most: None }).unwrap().unwrap();
+
+    let began = stage.now();
+    stage.read_through(2, stock, 0).unwrap();
+    assert!(stage.now().since(began) < Duration::from_millis(300), "one round trip takes 220 ms");
 }
 
 #[test]
