@@ -301,7 +301,7 @@ mod tests {
         assert_eq!(is_made(2, add(1, None, None)), Err(Unapplied::TakesSpace));
         assert_eq!(is_made(3, delete(Condition::Absent)), Err(Unapplied::TakesSpace));
         assert_eq!(is_made(4, Change::Renew { fence }), Ok(true));
-        assert_eq!([5, 5].map(|slot| is_made(slot, delete(Condition::Always))), [Ok(true); 2]);
+        assert_eq!([5, 5].map(|slot| is_made(slot, delete(Condition::Always))), [Ok(true), Ok(true)]);
         assert_eq!(is_made(6, delete(Condition::Always)), Err(Unapplied::TakesSpace));
         assert_eq!(draft.state.ledger.stored_results.len(), 3);
     }

@@ -269,7 +269,7 @@ fn sweeps_list_expired_consistent_values_once_in_a_lap_and_leave_them_alone() {
     for (row, at) in [1_000, 1_001, 1_002, 9_000].into_iter().enumerate() {
         let mut state = Versioned { ballot: Ballot(10_001), ..Versioned::default() };
         state.ledger.expires_at = Some(WallTime(at));
-        state.value = Some(shoal_protocol::object::Value::json("1"));
+        state.value = Some(Value::json("1"));
         let (object, lsn) = (&state.object(), world.next_lsn());
         frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
     }
