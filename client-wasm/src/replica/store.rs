@@ -149,4 +149,4 @@ fn entry(table: Table, value: &Blob) -> Result<Entry, StoreError> {
 }
 
 /// Version of all values.
-const FORMAT: u16 = 8;
+const FORMAT: u16 = 9;

@@ -327,4 +327,4 @@ impl From<WireRecord> for KeyspaceRecord {
 /// Largest encoded state in bytes: space for all keyspaces, all ranges of dropped ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
-pub(super) const VERSION: u8 = 7;
+pub(super) const VERSION: u8 = 8;
