@@ -225,6 +225,8 @@ pub enum Rule {
     ContextsCrossRegions,
     /// A relayed write under an index of merged values ends with a read that repairs its replica set.
     RelaysEndWithRepair,
+    /// A query that reads several regions uses no index of merged values.
+    MergedIndexesServeOneRegion,
     /// A node outside of a confined area refuses requests for its data.
     OutsidersRefuseConfined,
     /// When an area changes, a new region pulls from every old one.
@@ -380,7 +382,7 @@ impl Rule {
     ];
 
     /// The rules of regions.
-    pub const REGIONS: [Self; 21] = [
+    pub const REGIONS: [Self; 22] = [
         Self::OwnSetCounts,
         Self::LayoutsWithoutOwnRegionCount,
         Self::OutsidersUseFirstRegion,
@@ -388,6 +390,7 @@ impl Rule {
         Self::FallbacksStayInRegion,
         Self::ContextsCrossRegions,
         Self::RelaysEndWithRepair,
+        Self::MergedIndexesServeOneRegion,
         Self::OutsidersRefuseConfined,
         Self::PullsFromAllRegions,
         Self::StayingRegionsPull,

@@ -96,8 +96,7 @@ impl ScanPages {
     /// Checks a query, and chooses among the indexes that `rights` cover.
     pub(crate) fn of_find(cluster: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
         let selection = Selection::new(cluster, find, None)?;
-        let indexes = cluster.indexes.get(&selection.scan.keyspace).map_or(&[][..], Vec::as_slice);
-        let mut plans = QueryPlan::by_indexes(&selection, rights, indexes);
+        let mut plans = QueryPlan::by_indexes(cluster, &selection, rights);
         if selection.named_keys().is_some() && !plans.is_empty() {
             plans.push_front(QueryPlan::by_rows(&selection));
         }
@@ -158,7 +157,11 @@ impl ScanPages {
         }
         // Only a sort among deleted rows gets this far, and an index would not list them.
         let is_long = self.walk.taken_count() > EXAMINED_ROWS_MAX;
-        let error = if is_long { self.selection.needs_index(self.obstacle) } else { self.walk.unavailable(cx.cluster) };
+        let error = if is_long {
+            self.selection.needs_index(cx.cluster, self.obstacle)
+        } else {
+            self.walk.unavailable(cx.cluster)
+        };
         self.fail(cx, error)
     }
 
@@ -250,6 +253,12 @@ impl ScanPages {
     }
 
     fn run(&mut self, cx: &mut OpContext<'_>, is_late: bool) -> Halt {
+        // Since it made the plan, the coordinator may have learned of an index's first addition, or of another region.
+        if self.walk.plan.indexes.iter().any(|access| self.selection.can_miss_rows(cx.cluster, access.index.id)) {
+            self.obstacle = IndexObstacle::Building;
+            return Halt::NextPlan;
+        }
+
         let (bytes_max, weight_before) = (cx.response_bytes_max, self.work.weight);
         loop {
             if let Some(stop) = self.limit_reached(bytes_max) {
@@ -386,7 +395,7 @@ impl ScanPages {
             self.obstacle = if is_repairing { IndexObstacle::Building } else { IndexObstacle::Wild };
         }
         let Some(plan) = self.fallbacks.pop_front() else {
-            return self.fail(cx, self.selection.needs_index(self.obstacle));
+            return self.fail(cx, self.selection.needs_index(cx.cluster, self.obstacle));
         };
         self.walk = ListWalk::new(cx.cluster, plan);
         self.reads.clear();

@@ -26,6 +26,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
 use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec, IndexStage};
 use shoal_protocol::object::{Conflict, Limits, Object};
+use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
 
 use self::filter::{COMPOUNDS, Filter, PATHS};
@@ -284,15 +285,22 @@ impl Application<'_> {
                 self.sim.world.count("indexes with sums");
             }
             let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
-            let is_used = (0..TRIES_MAX).any(|_| {
+            let is_used = (0..TRIES_MAX).any(|attempt| {
+                // With regions, an index of merged values serves only `local` queries.
+                let level = (attempt % 2 == 1 && !self.sim.scenario.regions.is_empty()).then_some(Level::Local);
                 let filter = Filter::served_by(&mut self.sim.world.dice, &paths);
-                let (scan, number) = (scan.clone(), self.searches.len());
+                let (scan, number) = (Scan { level, ..scan.clone() }, self.searches.len());
                 self.searches.push(Search { scan, filter, counts: false, pages: Vec::new() });
                 self.post(ClientMessage::Hello, Awaited::Session);
                 self.ask(number);
                 self.drain();
-                let search = &self.searches[number];
-                search.is_finished() && search.pages.iter().all(|(_, page)| page.index.is_some())
+                let search = &mut self.searches[number];
+                let is_served = search.is_finished() && search.pages.iter().all(|(_, page)| page.index.is_some());
+                if level.is_some() {
+                    // The ledger expects the writes of all regions, which this level does not promise.
+                    search.pages.clear();
+                }
+                is_served
             });
             if !is_used {
                 self.sim.world.find("progress", format!("{index:?} serves no query, long after the faults stopped"));

@@ -15,6 +15,7 @@ use shoal_protocol::index::IndexSpec;
 use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::query::QueryForm;
+use shoal_protocol::region::Level;
 use shoal_protocol::time::Hlc;
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
@@ -206,6 +207,44 @@ fn a_combination_with_a_relayed_write_is_found() -> bool {
     replicas.find(r#"{"where": {"b": 1}, "order": "a"}"#) == "x"
 }
 
+/// Each of two regions acknowledges an addition of 1 to one of `fields`, and neither write crosses. Only their merge matches.
+fn a_merge_of_two_regions_is_found(paths: &[&str], fields: [&'static str; 2], json: &str, level: Level) -> bool {
+    let mut stage = Stage::in_regions(&[("eu", 2), ("us", 1)]);
+    let keyspace = stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
+    let place = |key: &'static str| Place { keyspace, collection: "room".into(), key: key.into() };
+    stage.create_index("app", index(paths));
+    stage.create_index("app", index(&["plain"]));
+    // After the first addition and its repair, sums are no longer wild.
+    stage.send(0, DataRequest::Operate(addition(place("first")))).unwrap();
+    stage.pause(60);
+
+    stage.act(Act::Hush(2, Talk::FarCopies));
+    for (node, field) in [0, 2].into_iter().zip(fields) {
+        let operation = Operation::MapUpdate { field: field.into(), operation: Operation::CounterAdd { by: 1 }.into() };
+        stage.send(node, DataRequest::Operate(Operate { operation, ..addition(place("x")) })).unwrap();
+    }
+    stage.pause(1);
+
+    let mut find = |json: &str, level| {
+        let scan = Scan { level: Some(level), ..Scan::new(keyspace, ScanScope::Collection("room".into()), 10) };
+        let request = Find { scan, query: QueryForm::parse(json).unwrap().query, count: false };
+        let response = stage.send(0, DataRequest::Find(Box::new(request)));
+        let Ok(ClientResponse::Page(page)) = response else { panic!("{response:?}") };
+        (page.count, page.index)
+    };
+    assert_eq!(find(json, Level::Local), (0, Some(paths.join("-"))));
+    assert_eq!(find(r#"{"order": "plain"}"#, level), (0, Some("plain".to_owned())));
+    find(json, level).0 == 1
+}
+
+fn a_combination_of_two_regions_is_found() -> bool {
+    a_merge_of_two_regions_is_found(&["b", "a"], ["b", "a"], r#"{"where": {"b": 1}, "order": "a"}"#, Level::Each)
+}
+
+fn a_sum_of_two_regions_is_found() -> bool {
+    a_merge_of_two_regions_is_found(&["a"], ["a", "a"], r#"{"where": {"a": 2}}"#, Level::Global)
+}
+
 /// The index has the entries 3 and 4, and anti-entropy cannot run.
 fn a_sum_from_before_the_repair_is_found() -> bool {
     let mut replicas = Replicas::new();
@@ -244,6 +283,8 @@ scripts! {
     each_partition_of_a_lookup_has_its_quorum: an_index_of_a_keyspace_names_the_rows_of_all_nodes needs EachPartitionHasQuorum;
     a_write_ends_with_a_blocking_read_repair: a_combination_of_two_writes_is_found needs WritesEndWithRepair;
     a_relay_repairs_its_region: a_combination_with_a_relayed_write_is_found needs RelaysEndWithRepair;
+    a_query_across_regions_uses_no_compound_index: a_combination_of_two_regions_is_found needs MergedIndexesServeOneRegion;
+    a_query_across_regions_uses_no_index_of_sums: a_sum_of_two_regions_is_found needs MergedIndexesServeOneRegion;
     sums_are_wild_until_earlier_writes_are_repaired: a_sum_from_before_the_repair_is_found needs EarlierWritesAreRepaired;
     a_quorum_of_replicas_names_the_keys: a_missed_write_is_found needs QuorumNamesKeys;
     a_replica_that_catches_up_names_no_keys: a_write_is_found_beside_a_wiped_replica needs CaughtUpNamesKeys;

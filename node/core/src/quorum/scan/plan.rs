@@ -14,6 +14,7 @@ use shoal_protocol::query::{FieldPath, Query, TermKey, TermRange};
 
 use super::EXAMINED_ROWS_MAX;
 use super::selection::Selection;
+use crate::quorum::ClusterView;
 
 /// One way to find the rows of a page.
 #[derive(Clone, Debug)]
@@ -47,8 +48,9 @@ impl QueryPlan {
     }
 
     /// Returns the plans that use an index.
-    pub(super) fn by_indexes(selection: &Selection, rights: &Rights, indexes: &[Index]) -> VecDeque<Self> {
-        let mut usable: Vec<&Index> = indexes.iter().filter(|index| is_usable(selection, rights, index)).collect();
+    pub(super) fn by_indexes(cluster: ClusterView<'_>, selection: &Selection, rights: &Rights) -> VecDeque<Self> {
+        let mut usable: Vec<&Index> = selection.indexes(cluster).iter().collect();
+        usable.retain(|index| is_usable(selection, rights, index) && !selection.can_miss_rows(cluster, index.id));
         usable.sort_by_key(|index| index.spec.across);
         let mut plans: Vec<Self> = usable.iter().filter_map(|index| Self::by_index(selection, index)).collect();
         plans.extend(Self::by_branches(selection, &usable));

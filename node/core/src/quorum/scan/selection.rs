@@ -12,7 +12,7 @@ use shoal_protocol::client::{Find, KeyspaceInfo, KeyspaceLayout, SCAN_LIMIT_MAX,
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
-use shoal_protocol::index::IndexEntry;
+use shoal_protocol::index::{Index, IndexEntry, IndexId, IndexStage};
 use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYTES_MAX};
 use shoal_storage::rules::Rule;
 
@@ -119,6 +119,25 @@ impl Selection {
         Scope::of(&self.info, self.scan.level)
     }
 
+    /// Returns whether the rows are merged from several replica sets.
+    fn spans_regions(&self, cluster: ClusterView<'_>) -> bool {
+        let first = Partition { class: self.info.spec.class, index: self.partitions.start };
+        self.scope() != Scope::LOCAL && cluster.rings.iter().any(|ring| ring.sets(first).len() > 1)
+    }
+
+    /// Returns all indexes of the keyspace.
+    pub(super) fn indexes<'a>(&self, cluster: ClusterView<'a>) -> &'a [Index] {
+        cluster.indexes.get(&self.scan.keyspace).map_or(&[][..], Vec::as_slice)
+    }
+
+    /// Returns whether a matching row can lack its entry at all replicas. A sum or a combination of fields may exist only in
+    /// the merge of two regions. Source: docs/design/regions.md#indexes-of-merged-values.
+    pub(super) fn can_miss_rows(&self, cluster: ClusterView<'_>, id: IndexId) -> bool {
+        self.spans_regions(cluster)
+            && self.indexes(cluster).iter().any(|index| index.id == id && index.stage != IndexStage::Plain)
+            && !Rule::MergedIndexesServeOneRegion.is_broken()
+    }
+
     fn read_cursor(&mut self, cursor: &[u8]) -> Result<Position, RequestError> {
         if cursor.len() > CURSOR_BYTES_MAX {
             return Err(bad("the cursor is too long"));
@@ -182,7 +201,19 @@ impl Selection {
     }
 
     /// Returns the error for a query that has too many rows to sort.
-    pub(super) fn needs_index(&self, obstacle: IndexObstacle) -> RequestError {
+    pub(super) fn needs_index(&self, cluster: ClusterView<'_>, obstacle: IndexObstacle) -> RequestError {
+        let mut paths = self.query.index_paths();
+        if self.spans_regions(cluster) {
+            paths.retain(|path| Some(path) == self.query.order_path());
+        }
+        let would_serve = |Index { spec, .. }: &Index| {
+            spec.paths == paths && self.collection.as_ref().map_or(spec.across, |collection| spec.covers(collection))
+        };
+        if self.indexes(cluster).iter().any(|index| would_serve(index) && self.can_miss_rows(cluster, index.id)) {
+            let reason =
+                "this field has additions, and its index sorts sums only within a region; use the level `local`";
+            return RequestError::BadQuery { place: "order".into(), reason: reason.into() };
+        }
         if obstacle == IndexObstacle::Wild {
             let reason = "too many documents have more than 256 values in this field, and no index can \
                           sort those; order by a field with a plain value";
@@ -190,7 +221,7 @@ impl Selection {
         }
         let is_building = obstacle == IndexObstacle::Building;
         let keyspace = &self.info.name;
-        let path = quoted(FieldPath::join(&self.query.index_paths()));
+        let path = quoted(FieldPath::join(&paths));
         let command = match &self.collection {
             _ if is_building => format!("shoal index list {keyspace}"),
             Some(collection) if collection.is_empty() => format!("shoal index create {keyspace} {path}"),
