@@ -37,7 +37,7 @@ pub use keyspace::{KeyspaceKind, KeyspaceSpec};
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 pub use scan::{Cursor, Find, Page, Scan, ScanScope};
-pub use subject::{Subject, brings_content, check_batch, check_contexts, decode_seen};
+pub use subject::{CONTEXTS_COUNT_MAX, Subject, brings_content, check_batch, check_contexts, decode_seen};
 
 /// The first frame of a client. The response is `Welcome`, or a `RequestError` frame and the end of the
 /// connection.

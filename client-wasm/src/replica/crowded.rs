@@ -75,8 +75,8 @@ pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
     let removes = !has_read && (entry.operation.observes() || entry.operation.is_blind_put());
     if removes || is_offline {
-        seen.merge(&entry.seen);
         seen.merge(&entry.acked);
+        seen.merge(&entry.seen);
         seen.drop_unproven(PREVIEW);
         entry.forget_lifetimes(&mut seen.object);
     }

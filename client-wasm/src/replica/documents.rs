@@ -76,9 +76,7 @@ impl Replica {
         let is_online = self.delivery.is_written_online(id);
         let session = self.minter.grant().map_or(PREVIEW, |grant| grant.actor);
         let mut rebase = || -> Result<(), BindError> {
-            let earlier = std::mem::take(&mut entry.seen.proofs);
             entry.seen.proofs.add(found.context(), &got.context);
-            entry.seen.proofs.join(&earlier);
             if is_online {
                 entry.hlc = entry.hlc.max(found.hlc_before(&entry.operation).next_write(now.wall));
                 entry.seen.object = Seen::by(&entry.operation, entry.hlc, &found, &entry.seen.proofs)?.object;

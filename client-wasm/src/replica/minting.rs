@@ -128,10 +128,9 @@ impl Minter {
         before: &mut Seen,
     ) -> Result<BoundOperation, BindError> {
         let Some(session) = &mut self.session else { return Err(BindError::SessionOver) };
-        // The entry's own proofs come first: the acknowledgements of a long queue would leave no room for them.
-        let mut apart = (entry.seen != Seen::default()).then(|| entry.seen.clone());
+        let mut apart = (entry.seen != Seen::default()).then(|| before.clone());
         if let Some(seen) = &mut apart {
-            seen.merge(before);
+            seen.merge(&entry.seen);
         }
         let seen = apart.as_mut().unwrap_or(before);
         seen.drop_unproven(session.grant().actor);

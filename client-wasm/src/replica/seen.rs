@@ -1,10 +1,11 @@
 //! The part of the server's state that the writer of an operation had read, with the proofs that nodes require.
 //!
 //! Shape: a part of the object, no larger than the operation can remove, and *proofs*. A proof is a sealed context
-//! from a node. It is stored with its content in plain form, because a client cannot open it.
+//! from a node. It is stored with the events that it proves, because a client cannot open it.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
+use shoal_protocol::client::CONTEXTS_COUNT_MAX;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{BindError, Object, Operation};
 use shoal_protocol::time::Hlc;
@@ -59,20 +60,26 @@ impl Seen {
     }
 }
 
-/// Sealed contexts of one place. None of them covers another one completely.
+/// Sealed contexts of one place, the oldest first. Each has the latest event of some actor, or the highest floor. So
+/// their number does not grow with the number of writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Proofs(Vec<(Context, EncodedContext)>);
 
 impl Proofs {
-    /// Adds the proof `sealed` for `context`. If there is no capacity, it is dropped. Then the operation replaces less,
-    /// and no value is lost.
+    /// Adds the proof `sealed` for `context`, and drops those that the others make redundant.
+    ///
+    /// No later state covers a row of an expiring keyspace that has ended. So the oldest proof also goes when there are
+    /// more than a request may have.
     pub(super) fn add(&mut self, context: &Context, sealed: &EncodedContext) {
         if self.0.iter().any(|(known, _)| known.covers_all(context)) {
             return;
         }
-        self.0.retain(|(known, _)| !context.covers_all(known));
-        if self.0.len() < PROOFS_MAX {
-            self.0.push((context.clone(), sealed.clone()));
+        self.0.push((context.without_gaps(), sealed.clone()));
+        for _ in 0..self.0.len() {
+            let proof = self.0.remove(0);
+            if self.0.len() < CONTEXTS_COUNT_MAX && !self.proven().covers_all(&proof.0) {
+                self.0.push(proof);
+            }
         }
     }
 
@@ -95,6 +102,3 @@ impl Proofs {
         self.0.iter().map(|(_, sealed)| sealed.clone()).collect()
     }
 }
-
-/// Most proofs of one place: one from each replica that responded, and one from each acknowledgement since. Guess.
-const PROOFS_MAX: usize = 16;

@@ -58,6 +58,16 @@ impl Context {
         rest
     }
 
+    /// Returns the context with all dots of each actor up to its highest one. A sealed context proves these.
+    #[must_use]
+    pub fn without_gaps(&self) -> Self {
+        let mut filled = self.clone();
+        for (actor, _, hi) in self.ranges() {
+            filled.insert_range(actor, 0, hi);
+        }
+        filled
+    }
+
     /// Returns whether the context is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -209,7 +209,7 @@ fn bytes_of(contexts: &[EncodedContext]) -> usize {
 }
 
 /// Most contexts of one write. A native client presents one, and a browser a few.
-const CONTEXTS_COUNT_MAX: usize = 64;
+pub const CONTEXTS_COUNT_MAX: usize = 64;
 /// Most bytes of these contexts together: more than 16 of the largest ones have.
 const CONTEXTS_BYTES_MAX: usize = 1 << 20;
 /// Most bytes of a context that no node has sealed: twice as many as the largest ones have.

@@ -1,8 +1,8 @@
 //! Authorship: checks that a client's delta changes only what its session may change. A node calls this before
 //! it applies or forwards the delta.
 //!
-//! Invariant: a session can remove only events that one of its presented contexts has seen, and can write only
-//! under its own new dots, of which each register, flag and element gets at most one.
+//! Invariant: a session can remove only events that one of its presented contexts has seen, and earlier ones of the
+//! same actors. It can write only under its own new dots, of which each register, flag and element gets at most one.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub enum AuthorError {
     /// The delta covers no dot of the session, but every operation has one.
     #[error("the delta has no dot of its session")]
     NoDot,
-    /// The delta covers events that no presented context has seen.
+    /// The delta covers later events of an actor than any presented context has seen.
     #[error("the delta covers events of {actor} that its contexts have not seen")]
     Unseen {
         /// The actor of these events.
@@ -91,10 +91,8 @@ impl Object {
         }
 
         let gone = self.gone.iter().flat_map(|(_, context)| context.ranges());
-        for (actor, lo, hi) in self.context.ranges().chain(gone).filter(|(actor, _, _)| Some(*actor) != session) {
-            let mut range = Context::default();
-            range.insert_range(actor, lo, hi);
-            if !presented.covers_all(&range) {
+        for (actor, _, hi) in self.context.ranges().chain(gone).filter(|(actor, _, _)| Some(*actor) != session) {
+            if hi > presented.max(actor) && !actor.has_ended_by(presented.floor()) {
                 return Err(AuthorError::Unseen { actor });
             }
         }
@@ -161,6 +159,15 @@ mod tests {
             Err(AuthorError::Unseen { actor: OTHER })
         );
         assert_eq!(theirs.authored_by(SESSION, theirs.context(), Day::NONE), Err(AuthorError::NoDot));
+    }
+
+    #[test]
+    fn a_dot_proves_the_earlier_dots_of_its_actor_and_no_later_one() {
+        let theirs = made(OTHER, 3, &add(1), &Object::default());
+        let removal = made(SESSION, 1, &Operation::SetClear, &theirs);
+        let check = |n| removal.authored_by(SESSION, &Context::from_iter([Dot { actor: OTHER, n }]), Day::NONE);
+        assert_eq!(check(4), Ok(Dot { actor: SESSION, n: 1 }));
+        assert_eq!(check(2), Err(AuthorError::Unseen { actor: OTHER }));
     }
 
     #[test]

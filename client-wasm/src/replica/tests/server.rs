@@ -133,7 +133,7 @@ impl Server {
     fn mint(&self, wall: WallTime, operate: &OperateOnCopy) -> Object {
         let OperateOnCopy { place, operation, seen, contexts, offline, .. } = operate;
         let (whole, actor) = (self.object(place), Actor::incarnation(7));
-        let proven = self.open(place, contexts);
+        let proven = self.open(place, contexts).without_gaps();
         let seen = seen.as_ref().map(|seen| Context::decode(seen).unwrap());
         let seen = seen.map_or(whole.context().clone(), |seen| proven.minus(&proven.minus(&seen)));
         let prev = whole.context().max(actor);

@@ -38,7 +38,7 @@ impl Write {
         let info = validate::keyspace(cluster, place.keyspace)?;
         check_contexts(&contexts)?;
         let seen = seen.as_deref().map(decode_seen).transpose()?;
-        let proven = validate::open_all(cluster, &place, &contexts)?;
+        let proven = validate::open_all(cluster, &place, &contexts)?.without_gaps();
         let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
         if let Some(terms) = &offline {
             let removal = Object::decode_delta(&terms.removal)
