@@ -8,7 +8,8 @@
 //! Invariants: a dot is used once. A counter operation is bound only after all earlier ones of this session
 //! on the same key have a verdict. A refused operation is taken out of the totals, and the next `prev` skips
 //! its dot. An operation that may be stored is never reported as refused, and stays in the totals and in the
-//! chain of `prev`. If it is a patch, its counters take no further addition until it is known to be stored.
+//! chain of `prev`. If it is a patch, its counters take no further addition until it is known to be stored,
+//! and none for another region.
 
 mod ahead;
 mod chain;
@@ -46,6 +47,8 @@ pub struct Session {
     open: SortedMap<u64, Open>,
     /// Places with an open operation that contains counter totals.
     counting: SortedSet<Place>,
+    /// The hash of the region for which operations are bound; 0 without regions.
+    region: u32,
 }
 
 /// A bound operation without a verdict.
@@ -156,8 +159,8 @@ pub enum BindError {
     /// An earlier counter operation on this key has no verdict yet. Bind this one again after that verdict.
     #[error("an earlier counter operation on this key is in flight; wait for it")]
     EarlierOpen,
-    /// The session has expired, has too many running totals, or has added to this counter in a patch with an unknown outcome.
-    /// Use a new session.
+    /// The session has expired, has too many running totals, or has added to this counter in a patch with an unknown outcome
+    /// or in another region. Use a new session.
     #[error("the session has ended; open a new one")]
     SessionOver,
     /// The operation is invalid: it cannot be encoded, or overflows the running total.
@@ -184,6 +187,7 @@ impl Session {
             totals: TotalsTable::default(),
             open: SortedMap::new(),
             counting: SortedSet::new(),
+            region: 0,
         }
     }
 
@@ -208,6 +212,12 @@ impl Session {
     #[must_use]
     pub fn is_over(&self, wall: WallTime) -> bool {
         wall >= self.grant.expires_at()
+    }
+
+    /// Names the region to which the next operations will be sent. A stored session does not keep it.
+    pub fn set_region(&mut self, name: &str) {
+        // FNV-1a from 0, which is thus the hash of the empty name. Stored totals contain it.
+        self.region = name.bytes().fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     }
 
     /// Notes that an object was read: later operations on its place get a higher hlc than everything in it.
@@ -270,7 +280,8 @@ impl Session {
         self.chain.set(place, dot.n);
         let patch = (operation.dots_count() > 1).then_some(dot.n);
         for ((path, _), totals) in added.iter().zip(totals) {
-            self.totals.set(place, path, Running { totals, patch });
+            let region = if patch.is_some() { self.region } else { self.totals.of(place, path).region };
+            self.totals.set(place, path, Running { totals, patch, region });
         }
         if counting {
             self.counting.insert(place.clone());
@@ -316,7 +327,8 @@ impl Session {
     /// Returns the running totals of a counter after adding `by`.
     fn total_after(&self, place: &Place, path: &Path, by: i64) -> Result<Totals, BindError> {
         let running = self.totals.of(place, path);
-        if running.patch.is_some() || !self.totals.has_capacity(place, path) {
+        let has_moved = running.region != 0 && running.region != self.region;
+        if running.patch.is_some() || has_moved || !self.totals.has_capacity(place, path) {
             return Err(BindError::SessionOver);
         }
         let total = running.totals.plus(by);

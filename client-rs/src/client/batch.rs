@@ -276,7 +276,7 @@ impl Batch {
             }
             bytes += its_bytes;
             let Some(intent) = self.items[*at].intent() else { continue };
-            match session.try_bind(&engine.clock, &intent) {
+            match session.try_bind(&engine.clock, &intent, &engine.region_for(&self.items[*at].key.info)) {
                 Ok(bound) => {
                     sent.push(*at);
                     open.push(bound);

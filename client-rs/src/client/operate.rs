@@ -174,7 +174,8 @@ impl Engine {
         must_win: bool,
     ) -> Result<Written, Error> {
         let session = self.session(deadline).await?;
-        let mut open = match session.bind(&self.clock, self.clock.host(deadline), intent).await {
+        let region = || self.region_for(&key.info);
+        let mut open = match session.bind(&self.clock, self.clock.host(deadline), intent, region).await {
             Ok(open) => open,
             Err(BindFailure::SessionOver) => {
                 self.renounce(&session);

@@ -53,6 +53,15 @@ impl Engine {
         (candidates, home_count)
     }
 
+    /// Returns the region that gets the next request for a keyspace; empty if there are no regions.
+    pub(super) fn region_for(&self, info: &KeyspaceInfo) -> String {
+        if info.area.is_none() {
+            return String::new();
+        }
+        let area = self.routes.candidates_in(Some(info.spec.class), None).area;
+        self.pool.regions().first(&area, self.clock.instant()).cloned().unwrap_or_default()
+    }
+
     /// Chooses the region for a keyspace before its first request. Otherwise that would go to any configured address.
     pub(super) async fn choose_region(&self, info: &KeyspaceInfo) -> Result<(), Error> {
         let Some(area) = info.area.as_ref().filter(|_| !self.settings.unrouted) else { return Ok(()) };

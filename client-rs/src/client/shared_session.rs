@@ -53,18 +53,20 @@ impl SharedSession {
         locked(&self.core).as_mut().is_some_and(|session| session.date_after(clock.now(), place, hlc))
     }
 
-    /// Binds an operation, after waiting for earlier ones that must be closed first.
+    /// Binds an operation, after waiting for earlier ones that must be closed first. The client can change its `region` meanwhile.
     pub(super) async fn bind(
         self: &Arc<Self>,
         clock: &Clock,
         deadline: HostInstant,
         intent: &Intent<'_>,
+        region: impl Fn() -> String + Send,
     ) -> Result<OpenGuard, BindFailure> {
         loop {
             let mut decided = std::pin::pin!(self.decided.notified());
             // From here on a verdict wakes this task, even if it comes before the task waits.
             decided.as_mut().enable();
-            match self.try_bind(clock, intent) {
+            let bound = self.try_bind(clock, intent, &region());
+            match bound {
                 Err(BindError::EarlierOpen) => {
                     timeout_at(deadline, decided).await.map_err(|_| BindFailure::Error(Error::Timeout))?;
                 }
@@ -79,9 +81,15 @@ impl SharedSession {
     }
 
     /// Binds an operation without waiting.
-    pub(super) fn try_bind(self: &Arc<Self>, clock: &Clock, intent: &Intent<'_>) -> Result<OpenGuard, BindError> {
+    pub(super) fn try_bind(
+        self: &Arc<Self>,
+        clock: &Clock,
+        intent: &Intent<'_>,
+        region: &str,
+    ) -> Result<OpenGuard, BindError> {
         let mut core = locked(&self.core);
         let session = core.as_mut().ok_or(BindError::SessionOver)?;
+        session.set_region(region);
         let operation = session.bind(clock.now(), intent)?;
         Ok(OpenGuard { session: Arc::clone(self), operation, sent: false, decided: false })
     }

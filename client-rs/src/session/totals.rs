@@ -18,6 +18,9 @@ pub(super) struct Running {
     /// The dot of the patch that has added last, while its outcome is not known. A further total would deliver that addition
     /// without the other parts of the patch.
     pub(super) patch: Option<u64>,
+    /// The hash of the region for which the patches in the totals were bound; 0 without patches or regions. Another region may lack them.
+    #[serde(default)]
+    pub(super) region: u32,
 }
 
 impl TotalsTable {

@@ -82,11 +82,16 @@ impl RegionOrder {
         targets[*replicas_count..].sort_by_key(|target| key(&target.region));
 
         if self.is_fixed
-            && let Some(home) = area.iter().min_by_key(|region| key(region))
+            && let Some(home) = self.first(area, now)
         {
             *replicas_count = targets[..*replicas_count].iter().filter(|target| target.region == *home).count();
             targets.retain(|target| target.region == *home);
         }
+    }
+
+    /// Returns the region of an area that is tried first.
+    pub(crate) fn first<'a>(&self, area: &'a [String], now: Instant) -> Option<&'a String> {
+        area.iter().min_by_key(|region| self.rank(region, now))
     }
 
     /// Notes that `region` has served a request for which the earlier ones of `targets` were preferred.

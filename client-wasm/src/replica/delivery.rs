@@ -180,6 +180,10 @@ impl Delivery {
         self.stalled.insert(id)
     }
 
+    pub(super) fn has_stalled(&self) -> bool {
+        !self.stalled.is_empty()
+    }
+
     pub(super) fn crowd_out(&mut self, id: EntryId) {
         self.crowded_out.insert(id);
     }

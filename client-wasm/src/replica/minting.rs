@@ -44,7 +44,9 @@ pub(super) struct StoredIdentity {
 #[derive(Debug, Default)]
 pub(super) struct Minter {
     pub(super) session: Option<Session>,
-    /// Whether the session can remember no further counter total.
+    /// The region of the connection.
+    pub(super) region: String,
+    /// Whether an addition needs a new session.
     is_full: bool,
     witnessed: Option<Actor>,
     /// The outbox entry in the last witness.
@@ -67,7 +69,14 @@ impl Minter {
         let session = session.filter(|_| is_current);
         let last_entry = witness.map_or(stored.last_entry, |witness| witness.entry);
         let witnessed = witness.map(|witness| witness.actor);
-        let minter = Self { session, is_full: false, witnessed, last_entry, correction_ms: stored.correction_ms };
+        let minter = Self {
+            session,
+            region: String::new(),
+            is_full: false,
+            witnessed,
+            last_entry,
+            correction_ms: stored.correction_ms,
+        };
         let sent_through = witness.map_or(EntryId(u64::MAX), |witness| witness.entry);
         (minter, (!is_current).then_some(sent_through))
     }
@@ -98,7 +107,12 @@ impl Minter {
 
     /// Returns whether there is a session that may still bind.
     pub(super) fn may_bind(&self, wall: WallTime) -> bool {
-        !self.is_full && self.session.as_ref().is_some_and(|session| !session.is_over(wall))
+        !self.is_full && self.is_live(wall)
+    }
+
+    /// Returns whether there is a session that has not expired.
+    pub(super) fn is_live(&self, wall: WallTime) -> bool {
+        self.session.as_ref().is_some_and(|session| !session.is_over(wall))
     }
 
     /// Starts to use a new session.
@@ -128,6 +142,7 @@ impl Minter {
         before: &mut Seen,
     ) -> Result<BoundOperation, BindError> {
         let Some(session) = &mut self.session else { return Err(BindError::SessionOver) };
+        session.set_region(&self.region);
         // The entry's own proofs come first: the acknowledgements of a long queue would leave no room for them.
         let mut apart = (entry.seen != Seen::default()).then(|| entry.seen.clone());
         if let Some(seen) = &mut apart {

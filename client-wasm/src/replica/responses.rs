@@ -17,6 +17,11 @@ use super::outbox::{Entry, Stage};
 use super::{Collection, Effect, EntryId, Failure, Outcome, Replica, Told, crowded};
 
 impl Replica {
+    /// Notes the region of the next connection.
+    pub(crate) fn set_region(&mut self, region: String) {
+        self.minter.region = region;
+    }
+
     /// Begins with the node's session, and subscribes to all held collections.
     pub(super) fn connected(&mut self, grant: SessionGrant, out: &mut Vec<Effect>) {
         if self.minter.grant() != Some(grant) {

@@ -130,7 +130,8 @@ impl Replica {
         }
 
         let mut states: SortedMap<Place, PlaceState> = SortedMap::new();
-        while self.minter.may_bind(now.wall) {
+        // A stalled write, as one at `each` after a failover, delays the next session. Other keys go on in this one.
+        while self.minter.may_bind(now.wall) || self.delivery.has_stalled() && self.minter.is_live(now.wall) {
             let Some(id) = self.outbox.next_due() else { break };
             let Some(entry) = self.outbox.entry(id) else { continue };
             let Some(spec) = self.keyspace(entry.place.keyspace).map(|info| info.spec) else { continue };

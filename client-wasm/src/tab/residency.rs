@@ -22,6 +22,7 @@ pub(super) struct Residency {
 impl Tab {
     /// Notes the region of a new connection. Looks the confined keyspaces up again, because they may have left it.
     pub(super) fn enter_region(&mut self, region: String, out: &mut Vec<Action>) {
+        self.replica.set_region(region.clone());
         self.residency = Residency { region, withheld: Vec::new() };
         let confined: Vec<_> = self.replica.keyspaces().filter_map(|info| confinement(info).map(|_| info.id)).collect();
         for id in confined {

@@ -107,18 +107,7 @@ impl Rig {
 
     /// Connects to a node whose time is `wall`.
     fn connect_at(&mut self, wall: WallTime) {
-        let session = SessionGrant { actor: Actor::session(20_000, 1), mac: [1; 16], lag_days: 0 };
-        let welcome = Welcome {
-            version: 1,
-            cluster: ClusterId(1),
-            node: NodeId(2),
-            session,
-            wall,
-            features: Features::OWN,
-            region: String::new(),
-        };
-        self.act(|tab, out| tab.opened(now(), None, out));
-        self.say(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome, out));
+        self.connect_in("", Actor::session(20_000, 1), wall);
     }
 
     fn say(&mut self, kind: FrameKind, request: RequestId, body: impl FnOnce(&mut BytesMut)) {

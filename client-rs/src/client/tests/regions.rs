@@ -1,5 +1,7 @@
 //! Tests with the nodes `a` to `c` in the far region `us`, and `d` to `f` in the near region `eu`.
 
+use shoal_protocol::object::{Object, Patch, own_total};
+
 use super::*;
 use crate::{Area, Level};
 
@@ -99,4 +101,27 @@ async fn a_batch_of_which_a_region_serves_nothing_moves_to_the_next() {
     batch.send().await.unwrap().remove(0).unwrap();
     counter.read().await.unwrap();
     assert!(!is_last_in_eu(&cluster));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_total_of_a_patch_does_not_follow_its_client_to_another_region() {
+    let cluster = two_regions();
+    let client = connect(&cluster).await;
+    let key = counter(&client).await.key().clone();
+    let parts = ["views", "votes"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
+    for moves in [false, false, true, false] {
+        if moves {
+            for node in EU {
+                cluster.script(node, &[UNAVAILABLE]);
+            }
+            key.read().await.unwrap();
+        }
+        key.operate(Operation::Patch(Patch::new(parts.to_vec()).unwrap())).await.unwrap();
+    }
+    let mut totals = Vec::new();
+    for (_, write) in writes(&cluster) {
+        let delta = Object::decode(&write.delta).unwrap();
+        totals.push(delta.context().actors().map(|actor| own_total(&delta, actor, &["votes".into()]).p).sum::<u64>());
+    }
+    assert_eq!(totals, [1, 2, 1, 2]);
 }

@@ -1,8 +1,27 @@
 //! Tests of levels and of confined keyspaces.
 
+use shoal_protocol::client::Written;
+use shoal_protocol::object::{Patch, own_total};
 use shoal_protocol::region::Area;
 
 use super::*;
+
+impl Rig {
+    pub(super) fn connect_in(&mut self, region: &str, actor: Actor, wall: WallTime) {
+        let session = SessionGrant { actor, mac: [1; 16], lag_days: 0 };
+        let welcome = Welcome {
+            version: 1,
+            cluster: ClusterId(1),
+            node: NodeId(2),
+            session,
+            wall,
+            features: Features::OWN,
+            region: region.into(),
+        };
+        self.act(|tab, out| tab.opened(now(), None, out));
+        self.say(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome, out));
+    }
+}
 
 fn write_at(rig: &mut Rig, id: u64, level: Option<Level>) {
     let operation = Operation::CounterAdd { by: 1 };
@@ -36,4 +55,42 @@ fn a_node_outside_gets_no_data_until_the_keyspace_is_no_longer_confined() {
     }
     rig.act(|tab, out| tab.fetch(6, place("b"), None, out));
     assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(_))))));
+}
+
+#[test]
+fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not_wait() {
+    let (old, new) = (Actor::session(20_000, 1), Actor::session(20_000, 2));
+    let patch = |rig: &mut Rig, id: u64, key: &'static str| {
+        let parts = ["c", "d"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
+        let operation = Operation::Patch(Patch::new(parts.to_vec()).unwrap());
+        let write = LocalWrite { id: WriteId(id), place: place(key), operation, basis: Basis::Now, level: None };
+        rig.act(|tab, out| tab.write(now(), write, out));
+    };
+    // Returns the total of the acknowledged write.
+    let ack = |rig: &mut Rig, actor: Actor| {
+        let (context, delta) = (EncodedContext(Bytes::from_static(b"sealed")), Bytes::new());
+        let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(0), delta, at_least_once: false };
+        let Data(DataRequest::Write(write)) = rig.respond(ClientResponse::Written(written)) else { panic!("no write") };
+        own_total(&Object::decode(&write.delta).unwrap(), actor, &["c".into()]).p
+    };
+    let mut rig = Rig::new();
+    for id in 1..=2 {
+        rig.connect_in("eu", old, now().wall);
+        patch(&mut rig, id, "doc");
+        assert_eq!(ack(&mut rig, old), id);
+    }
+
+    rig.connect_in("us", old, now().wall);
+    write_at(&mut rig, 3, Some(Level::Each));
+    rig.respond_with(Err(RequestError::Unavailable { replied: 0, needed: 2, region: None }));
+    patch(&mut rig, 4, "doc");
+    assert!(rig.in_flight.is_empty());
+    patch(&mut rig, 5, "other");
+    assert_eq!(ack(&mut rig, old), 1);
+
+    rig.connect_in("us", old, now().wall);
+    ack(&mut rig, old);
+    assert_eq!(rig.tab.replica().session(now().wall), None);
+    rig.connect_in("us", new, now().wall);
+    assert_eq!(ack(&mut rig, new), 1);
 }

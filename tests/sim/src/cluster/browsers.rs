@@ -45,8 +45,6 @@ pub(super) enum Backdrop {
     Mix,
     /// The same, and they purge tombstones.
     Days,
-    /// Like `Mix`, in several regions. A browser can move to one that lacks its acknowledged writes.
-    Regions,
 }
 
 /// What a browser acts on.
@@ -137,7 +135,7 @@ impl Sim {
         let mut ledger = BrowserLedger::draw(&mut dice, &collections, backdrop, is_crowded);
         let pace_ms = match backdrop {
             Backdrop::Quiet => 50,
-            Backdrop::Mix | Backdrop::Regions => 300,
+            Backdrop::Mix => 300,
             Backdrop::Days => self.scenario.tombstone_gc.day_ms as u64,
         };
 

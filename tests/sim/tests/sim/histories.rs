@@ -108,10 +108,10 @@ fn removed_nodes_are_forgotten_whenever_they_are_declared_down() {
     play([538], Options { regions: true, ..Options::default() });
 }
 
-/// In this history a browser moves to a region that lacks one of its patches, and adds to the same counter before a put.
+/// In these histories a browser moves to a region that lacks one of its patches, and adds to the same counter before a put.
 #[test]
-fn a_put_after_a_failover_removes_only_what_its_region_shows_of_a_patch() {
-    play([1614], Options { regions: true, ..Options::default() });
+fn a_put_after_a_failover_halves_no_patch() {
+    play([1614, 1872, 2447, 2474], Options { regions: true, ..Options::default() });
 }
 
 /// All histories of days have browsers, so the lower tiers need no further ones.

@@ -149,10 +149,6 @@ impl BrowserDevice {
         {
             *error = RequestError::CounterChanged;
         }
-        if let (Some(place), Outcome::Response(Ok(ClientResponse::Got(got)))) = (link.place_read_by(attempt), &outcome)
-        {
-            cx.ledger.note_read(place, &got.object);
-        }
         // Only the response to a write without a session has a delta. It lets the changes of others show again.
         let is_exact_ack =
             matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());

@@ -181,17 +181,6 @@ impl BrowserLedger {
         }
     }
 
-    /// Records the encoded object that a browser has read before a write. A region that lacks a patch shows its addition in
-    /// the session's next total, so a removal that is based on this read takes only the addition.
-    pub(super) fn note_read(&mut self, place: &Place, object: &[u8]) {
-        if self.backdrop == Backdrop::Regions
-            && let Some(key) = self.keys.iter_mut().find(|key| key.place == *place && key.is_dated)
-        {
-            let found = view(&Object::decode(object).expect("nodes send canonical objects"));
-            key.halved |= field(&found, "c") & !field(&found, "s");
-        }
-    }
-
     /// Records that a store was rolled back. It may have forgotten a write, or its refusal.
     pub(super) fn roll_back(&mut self, browser: usize) {
         for write in &mut self.writes {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, SessionGrant};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -30,23 +29,13 @@ pub(super) struct BrowserLink {
     in_flight: BTreeMap<u64, (RequestId, Instant)>,
     /// The attempts that were writes.
     writes: BTreeSet<u64>,
-    /// The key of each attempt that was a read.
-    reads: BTreeMap<u64, Place>,
     last_attempt: u64,
 }
 
 impl BrowserLink {
     pub(super) const fn new(now: Instant, client: usize, node: usize) -> Self {
         // Links begin milliseconds apart, so a late response to an earlier link names no attempt of this one.
-        Self {
-            client,
-            node,
-            session: None,
-            in_flight: BTreeMap::new(),
-            writes: BTreeSet::new(),
-            reads: BTreeMap::new(),
-            last_attempt: now.0,
-        }
+        Self { client, node, session: None, in_flight: BTreeMap::new(), writes: BTreeSet::new(), last_attempt: now.0 }
     }
 
     pub(super) fn awaits(&self, attempt: u64) -> bool {
@@ -55,10 +44,6 @@ impl BrowserLink {
 
     pub(super) fn is_write(&self, attempt: u64) -> bool {
         self.writes.contains(&attempt)
-    }
-
-    pub(super) fn place_read_by(&self, attempt: u64) -> Option<&Place> {
-        self.reads.get(&attempt)
     }
 
     /// Returns when the link counts as broken.
@@ -79,9 +64,6 @@ impl BrowserLink {
                     return Some(frame(FrameKind::Response, sent.request, &refusal));
                 }
                 self.writes.insert(self.last_attempt + 1);
-            }
-            if let ClientRequest::Data(DataRequest::Get(get)) = &call.request {
-                self.reads.insert(self.last_attempt + 1, get.place.clone());
             }
             let deadline_ms = u64::from(call.deadline_ms);
             (ClientMessage::Call(session, Box::new(call)), deadline_ms)

@@ -36,7 +36,7 @@ impl Sim {
             }
         }
         if self.world.dice.percent(30) {
-            self.begin_browsers(Backdrop::Regions);
+            self.begin_browsers(Backdrop::Mix);
         }
     }
 
