@@ -19,6 +19,7 @@ class Regions(unittest.TestCase):
         self.delays: dict[str, float] = {}
         self.unavailable: set[str] = set()
         self.settings: dict[str, object] = {"regions": ["us", "eu"]}
+        self.refusals: list[str] = []
         self.sent: list[httpx.Request] = []
         client = Client(urls, transport=httpx.MockTransport(self.respond), **options)
         client._cluster.node, usual = 0, client._perform
@@ -48,7 +49,8 @@ class Regions(unittest.TestCase):
             self.sent.append(request)
             written = {"acks": 2, "fallbacks": 0, "weak": False, "context": region}
             one = {"code": "unavailable", "detail": ""} if region in self.unavailable else written
-            return httpx.Response(200, json=[one] * len(json.loads(request.content)), headers=headers)
+            results = [{"code": self.refusals.pop(), "detail": ""} if self.refusals else one for _ in json.loads(request.content)]
+            return httpx.Response(200, json=results, headers=headers)
         if request.url.path == "/v1/data/ap/":
             problem = {"code": "wrong_region", "detail": "", "regions": ["ap"], "addresses": ["ap1:7400"]}
             return httpx.Response(421, json=problem, headers={**headers, "Content-Type": "application/problem+json"})
@@ -75,6 +77,32 @@ class Regions(unittest.TestCase):
             self.now += 40
             self.assertEqual(client.get("app/k").value, region)
             self.assertEqual(self.sent[-1].headers["Shoal-Context"], "POST")
+
+    def carried(self) -> list[tuple[str, str, str]]:
+        batches = [request for request in self.sent if request.url.path == "/v1/batch"]
+        return [(one.url.host[:2], item["at"], item["context"]) for one in batches for item in json.loads(one.content) if "get" in item]
+
+    def test_scans_and_queries_first_read_own_writes_after_a_move_and_a_return(self) -> None:
+        client = self.connect()
+        client.put("app/a", 1)
+        client.put("apple/a", 1)
+        client.scan_page("app")
+        self.down = {"eu1", "eu2"}
+        client.scan_page("app")
+        client.apply_many([("app/b", Operation.counter_add(1))])
+        client.find_page("app")
+        self.down, self.now = set(), self.now + 70
+        client.find_page("app")
+        self.assertEqual(self.carried(), [("us", "app/a", "POST"), ("eu", "app/b", "us")])
+
+    def test_a_write_that_cannot_be_fetched_fails_one_query(self) -> None:
+        client = self.connect()
+        client.apply_many([(f"app/{key}", Operation.counter_add(1)) for key in range(300)])
+        self.down, self.refusals = {"eu1", "eu2"}, ["stale", "limit"]
+        with self.assertRaisesRegex(ShoalError, "stale"):
+            client.find_page("app")
+        client.find_page("app")
+        self.assertEqual(len(self.carried()), 301)
 
     def test_a_silent_region_leaves_time_for_a_far_one(self) -> None:
         client = self.connect("http://us1,http://eu1,http://eu2,http://eu3", timeout=2)

@@ -20,10 +20,8 @@ def send_batch(
     """Returns a result for each item. The error of a request is raised only if that request had all items."""
 
     def read_all(sent: list[Json], responses: list[Json]) -> list[T | ShoalError]:
-        for item, one in zip(sent, responses, strict=True):
-            cluster.regions.note(item["at"], one, repeat != "reads")
         successes = (None, "not_found") if repeat == "reads" else (None,)
-        return [read(one) if one.get("code") in successes else error_of(one) for one in responses]
+        return [read(one) if one.get("code") in successes else error_of(one) for _, one in zip(sent, responses, strict=True)]
 
     deadline, names = cluster.deadline(), [item["at"].split("/")[0] for item in items]
     areas: dict[str, str | ShoalError] = {}

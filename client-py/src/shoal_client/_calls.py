@@ -19,10 +19,10 @@ from typing import Any, Literal, TypeVar
 
 import httpx
 
-from ._data import Json, Keyspace, Written, decode_json
+from ._data import Json, Keyspace, Written, decode_json, encode_json
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._pin import NODE_NAME, PinnedCa, parse_cluster_url
-from ._regions import Regions
+from ._regions import CARRIED_KEYS_MAX, Regions
 
 T = TypeVar("T")
 
@@ -307,6 +307,9 @@ class Cluster:
             if request.repeat == "counts_again":
                 failure = yield from self.probe(request, node, seconds)
                 seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
+            elif request.path.startswith("query/") or request.address.endswith("/"):
+                failure = yield from self.carry(request, node, seconds, deadline)
+                seconds = min(seconds, max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS))
             result = failure or (yield from self.attempt(request, node, seconds, read))
             release()
             if not isinstance(result, Failure):
@@ -341,6 +344,35 @@ class Cluster:
         failure = Failure.of(response) if isinstance(response, httpx.RequestError) or response.is_server_error else None
         return failure and Failure(failure.error)
 
+    def carry(self, scan: Request, node: int, seconds: float, deadline: float) -> Call[Failure | None]:
+        """Brings the client's writes to the region of a scan or a query, by reading their keys there.
+
+        Those that cannot be fetched fail it once, or the last writes to a lost region would stop all queries.
+        """
+        region = self.regions.of(node)
+        missing, stale = self.regions.missing_in(region, scan.address), []
+        while missing:
+            if (seconds := min(seconds, deadline - time.monotonic())) <= 0:
+                return Failure(ShoalError("timeout", "this client's writes are still being fetched from another region; try again"))
+            sent, missing, count_before = missing[:CARRIED_KEYS_MAX], missing[CARRIED_KEYS_MAX:], len(missing)
+            body = encode_json([{"at": at, "get": True, "context": own.context} for at, own in sent])
+            batch = Request("POST", "batch", {"level": "local"}, scan.headers, body)
+            errors = yield from self.attempt(batch, node, seconds, lambda results: [error_of(one) if "code" in one else None for one in results])
+            if isinstance(errors, Failure):
+                return errors
+            for (at, own), error in zip(sent, errors):
+                if error and error.code in ("stale", "context_lost"):
+                    stale.append(own)
+                elif error and (is_retryable(error) or error.code == "limit"):
+                    missing.append((at, own))
+                    if len(missing) == count_before:
+                        return Failure(error)
+                else:
+                    own.regions.add(region)
+        for own in stale:
+            own.regions.add(region)
+        return Failure(ShoalError("stale", "this region lacks some writes of this client; repeat the call to read without them")) if stale else None
+
     def attempt(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
         """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
         if request.path.startswith(("data/", "query/", "batch", "transaction")):
@@ -353,14 +385,17 @@ class Cluster:
         if self.regions.are_named is None:
             self.regions.are_named = False
         try:
-            document = decode_json(response.content)
+            document, region = decode_json(response.content), response.headers.get("Shoal-Region", "")
             if request.path.startswith("query/") and not document["complete"]:
                 return Failure(ShoalError("limit", "a row is too large to be read"))
-            if self.regions.are_named and request.path == "batch" and all(one.get("code") in UNSERVED for one in document):
-                return Failure(error_of(document[0]))
+            if self.regions.are_named and request.path == "batch":
+                if all(one.get("code") in UNSERVED for one in document):
+                    return Failure(error_of(document[0]))
+                for item, one in zip(decode_json(request.body), document, strict=True):
+                    self.regions.note(item["at"], one, request.repeat != "reads", region)
             if context := response.headers.get("Shoal-Context"):
                 document = {**document, "context": context}
-                self.regions.note(request.address, document, request.repeat != "reads")
+                self.regions.note(request.address, document, request.repeat != "reads", region)
             return read(document)
         except MALFORMED:
             return Failure.foreign(response)

@@ -11,7 +11,7 @@ import math
 import time
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from ._data import Json
 from ._errors import ShoalError
@@ -27,6 +27,17 @@ FAILURES_MAX = 2
 #: Reads name the latest write to this many keys, for this long.
 WRITTEN_KEYS_MAX = 10_000
 WRITTEN_SECONDS = 600
+#: Keys that one request carries to another region.
+CARRIED_KEYS_MAX = 250
+
+
+class OwnWrite(NamedTuple):
+    """The latest write to a key."""
+
+    context: str
+    until: float
+    #: The regions that have it, or in which a scan has reported that it is missing.
+    regions: set[str]
 
 
 class Regions:
@@ -40,7 +51,9 @@ class Regions:
         self.measured: dict[int, tuple[str, float]] = {}
         self.ranking: dict[str, None] = {preferred: None} if preferred else {}
         self.left_until: dict[str, float] = {}
-        self.written: OrderedDict[str, tuple[str, float]] = OrderedDict()
+        self.written: OrderedDict[str, OwnWrite] = OrderedDict()
+        #: By region: when the last write that it has acknowledged is forgotten.
+        self.written_until: dict[str, float] = {}
 
     def of(self, node: int) -> str:
         """Returns the region of a node; empty if it is unknown."""
@@ -90,17 +103,25 @@ class Regions:
             self.leave(region)
             self.left_until.pop(self.of(node), None)
 
-    def note(self, address: str, response: Json, is_write: bool) -> None:
-        """Remembers the context of a write, and forgets one that is lost. No read asks the fallbacks of a sloppy write."""
+    def note(self, address: str, response: Json, is_write: bool, region: str = "") -> None:
+        """Remembers the context of a write in a region, and forgets one that is lost. No read asks the fallbacks of a sloppy write."""
         if response.get("code") in ("context_lost", "context_invalid", "context_mismatch"):
             self.written.pop(address, None)
         elif self.are_named and is_write and response.get("fallbacks") == 0 and "context" in response:
             self.written.pop(address, None)
-            self.written[address] = response["context"], time.monotonic() + WRITTEN_SECONDS
+            until = self.written_until[region] = time.monotonic() + WRITTEN_SECONDS
+            self.written[address] = OwnWrite(response["context"], until, {region})
             if len(self.written) > WRITTEN_KEYS_MAX:
                 self.written.popitem(last=False)
 
     def own_write(self, address: str, name: str) -> dict[str, str]:
         """Returns the context of the latest write to a key as the header or member `name`, if there is one."""
-        context, until = self.written.get(address, ("", -math.inf))
-        return {name: context} if time.monotonic() < until else {}
+        own = self.written.get(address)
+        return {name: own.context} if own and time.monotonic() < own.until else {}
+
+    def missing_in(self, region: str, scope: str) -> list[tuple[str, OwnWrite]]:
+        """Returns the writes to a keyspace or a collection that a region may lack, with their addresses."""
+        now, prefix = time.monotonic(), scope.rstrip("/") + "/"
+        if all(other == region or until <= now for other, until in self.written_until.copy().items()):
+            return []
+        return [(at, own) for at, own in self.written.copy().items() if region not in own.regions and now < own.until and at.startswith(prefix)]

@@ -112,13 +112,8 @@ impl Batch {
                 break;
             }
         }
-        for (Item { key, .. }, verdict) in
-            self.items.iter().zip(&verdicts).filter(|(item, _)| item.key.info.area.is_some())
-        {
+        for Item { key, .. } in self.items.iter().filter(|item| item.key.info.area.is_some()) {
             self.client.engine.refresh_routes(key.info.spec.class);
-            if let Some(Ok(BatchResponse::Written(written))) = verdict {
-                key.note_own_write(written);
-            }
         }
         Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(|| Err(missing.clone()))).collect())
     }

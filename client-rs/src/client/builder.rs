@@ -10,6 +10,7 @@ use shoal_protocol::region::Level;
 
 use super::Client;
 use super::engine::{Engine, Settings};
+use super::own_writes::OwnWrites;
 use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
@@ -183,7 +184,7 @@ impl Builder {
             rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),
             routes: RouteTable::new(&addresses),
-            own_writes: Mutex::default(),
+            own_writes: OwnWrites::default(),
             keyspaces: Mutex::default(),
             session: Mutex::new(self.session.map(|stored| Arc::new(SharedSession::new(stored.resume())))),
             counter_queues: CounterQueues::default(),

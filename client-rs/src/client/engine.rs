@@ -41,7 +41,7 @@ pub(crate) struct Engine {
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
     pub(super) slots: SequenceSlots,
-    pub(super) own_writes: Mutex<OwnWrites>,
+    pub(super) own_writes: OwnWrites,
     /// Held while a new session is requested.
     pub(super) renewing: tokio::sync::Mutex<()>,
 }
@@ -206,9 +206,17 @@ impl Engine {
             // Only a watch with a cursor waits on purpose.
             attempts = if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
+        let (call, has_regions) = (&call, self.own_writes.is_enabled());
         let send = |target: Arc<Target>, left: Left| async move {
+            if has_regions {
+                // Boxed, because every request would otherwise copy the size of this future.
+                Box::pin(self.carry_own_writes(&target, grant, call, &left)).await?;
+            }
             let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
             let result = self.pool.call(&target, grant, call, &left).await;
+            if has_regions && let Ok(response) = &result {
+                self.own_writes.note(request, response, &target, self.clock.instant());
+            }
             let may_move = home_count.is_some() && result.is_ok();
             let result = judge(result);
             if may_move && result.is_ok() && target.region != targets[0].region && area.contains(&target.region) {

@@ -249,7 +249,6 @@ impl Key {
     pub(super) async fn apply(&self, operation: Operation, observed: &Observed) -> Result<Written, Error> {
         let operation = self.timed(operation);
         let written = self.client.engine.apply(self, &operation, observed).await?;
-        self.note_own_write(&written);
         *locked(&self.shared.seen) = Some(written.context.clone());
         Ok(written)
     }

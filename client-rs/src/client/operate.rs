@@ -105,9 +105,7 @@ impl Engine {
     /// Lets a replica apply an operation to all that it holds of a key, without a read.
     pub(super) async fn apply_unread(&self, key: &Key, operation: &Operation) -> Result<Written, Error> {
         let request = operate(&key.intent(operation, &Observed::default()));
-        let written = self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await?;
-        key.note_own_write(&written);
-        Ok(written)
+        self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await
     }
 
     /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.

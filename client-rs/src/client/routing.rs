@@ -55,6 +55,9 @@ impl Engine {
 
     /// Chooses the region for a keyspace before its first request. Otherwise that would go to any configured address.
     pub(super) async fn choose_region(&self, info: &KeyspaceInfo) -> Result<(), Error> {
+        if info.area.is_some() {
+            self.own_writes.enable();
+        }
         let Some(area) = info.area.as_ref().filter(|_| !self.settings.unrouted) else { return Ok(()) };
         let routes = self.fetch_routes(info.spec.class).await?;
         let is_decided = {

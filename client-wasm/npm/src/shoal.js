@@ -17,7 +17,7 @@ import { addresses, isSameCluster } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
-import { levelNumber, router } from './regions.js';
+import { carry, levelNumber, router } from './regions.js';
 import { stashOf } from './stash.js';
 import { recall, remember } from './store.js';
 import { Tabs } from './tabs.js';
@@ -42,6 +42,8 @@ export class Shoal extends Observable {
   #keyspaces = new Map();
   #requests = new Map();
   #writes = new Map();
+  // The last 256 acknowledged writes, for `carry`. Empty in a cluster without regions.
+  #acked = [];
   // Ids of those writes that no leading tab has stored yet, and the number of writes that the leading tab has.
   #untaken = new Set();
   #pending = 0;
@@ -347,6 +349,7 @@ export class Shoal extends Observable {
     const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have the collection');
     try {
       this.http.check();
+      await carry(this.#acked, this.#status.region, keyspace, collection, (place) => this.#request('fetch', place, signal));
       const path = pathOf('query', keyspace, ...(collection ? [collection] : [])) + (level ? `?level=${level}` : '');
       return await (this.#options.query?.(keyspace, collection, query) ?? request({ ...this.http, route: await this.http.routeOf(keyspace, signal) }, path, signal, 'POST', query));
     } catch (error) {
@@ -377,6 +380,7 @@ export class Shoal extends Observable {
   // Shows a write until the engine has stored or refused it.
   #show(write, written, isLater) {
     this.#writes.set(write.id, written);
+    written.place = write.key && [write.keyspace, write.collection, write.key];
     if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write, isLater);
   }
 
@@ -473,6 +477,8 @@ export class Shoal extends Observable {
       this.#mirror.known(message.keyspace, message.name)?.refuse(new ShoalError(message.code, message.text));
     } else if (type === 'resolved') {
       if (outcome === 'failed' && this.#writes.get(id)?.isUnwatched) this.#unnoticedCount++;
+      const [place, { region }] = [this.#writes.get(id)?.place, this.#status];
+      if (outcome === 'acked' && place && region) this.#acked = [...this.#acked.slice(-255), { place, region }];
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
       if (outcome !== 'posted' && outcome !== 'parked') this.#untaken.delete(id);

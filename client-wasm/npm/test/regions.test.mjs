@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Regions, router } from '../src/regions.js';
+import { Regions, carry, router } from '../src/regions.js';
 
 function world(t, options) {
   const down = new Set();
@@ -53,6 +53,20 @@ test('a page moves to the region of a confined keyspace, and stays there', async
   assert.ok(regions.refused(['ap']));
   assert.equal(await dial(), 'ap');
   for (let count = 0; count < 8; count++) assert.equal(await check(), false);
+});
+
+test('a query first reads the writes from other regions, and reports a missing one once', async () => {
+  const writes = ['eu app/c/a', 'us app/c/b', 'eu app/d/c', 'eu other/c/d'].map((text) => ({ region: text.slice(0, 2), place: text.slice(3).split('/') }));
+  const keysRead = async (region, collection, code) => {
+    const keys = [];
+    await carry(writes, region, 'app', collection, async (place) => (code ? Promise.reject({ code }) : keys.push(place[2])));
+    return keys.join('');
+  };
+  await assert.rejects(keysRead('us', 'c', 'unavailable'), { code: 'unavailable' });
+  assert.equal(await keysRead('us', 'c'), 'a');
+  await assert.rejects(keysRead('us', '', 'stale'), { code: 'stale' });
+  assert.equal(await keysRead('us', ''), '');
+  assert.equal(await keysRead('eu', 'c'), 'ab');
 });
 
 test('HTTP requests prefer the region of the connection, and stay in that of a confined keyspace', async (t) => {

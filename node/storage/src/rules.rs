@@ -223,6 +223,8 @@ pub enum Rule {
     FallbacksStayInRegion,
     /// A read asks other regions for the events of `min_ctx` that its own lacks.
     ContextsCrossRegions,
+    /// Such a read responds only when W replicas of its own region have what it has fetched.
+    FetchedWritesAreSynced,
     /// A relayed write under an index of merged values ends with a read that repairs its replica set.
     RelaysEndWithRepair,
     /// A node outside of a confined area refuses requests for its data.
@@ -380,13 +382,14 @@ impl Rule {
     ];
 
     /// The rules of regions.
-    pub const REGIONS: [Self; 21] = [
+    pub const REGIONS: [Self; 22] = [
         Self::OwnSetCounts,
         Self::LayoutsWithoutOwnRegionCount,
         Self::OutsidersUseFirstRegion,
         Self::GlobalHasOwnSet,
         Self::FallbacksStayInRegion,
         Self::ContextsCrossRegions,
+        Self::FetchedWritesAreSynced,
         Self::RelaysEndWithRepair,
         Self::OutsidersRefuseConfined,
         Self::PullsFromAllRegions,

@@ -49,6 +49,42 @@ async fn a_client_leaves_a_failed_region_reads_its_write_and_returns_after_a_min
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_scan_in_another_region_first_reads_own_writes_and_reports_a_missing_one_once() {
+    for is_missing in [false, true] {
+        let cluster = two_regions();
+        cluster.set_holders(&[0, 3, 4, 5]);
+        let client = connect(&cluster).await;
+        let written = counter(&client).await.add(1).await.unwrap();
+        let scan = client.keyspace("app").await.unwrap().collection("c").unwrap().scan();
+        let carried = || {
+            let mut contexts = Vec::new();
+            for (node, request) in cluster.log() {
+                if let shoal_protocol::client::ClientRequest::Batch(items) = request
+                    && let [shoal_protocol::client::BatchItem::Get(get)] = &items[..]
+                {
+                    contexts.push((EU.contains(&node.as_str()), get.min_ctx.clone()));
+                }
+            }
+            contexts
+        };
+        scan.page().await.unwrap();
+        for node in EU {
+            cluster.script(node, &[UNAVAILABLE]);
+        }
+        scan.clone().prefix("other").page().await.unwrap();
+        assert!(carried().is_empty() && !is_last_in_eu(&cluster));
+
+        if is_missing {
+            cluster.script("a", &[Act::SayForItem(RequestError::Stale { object: bytes::Bytes::new() })]);
+            assert_eq!(scan.page().await.unwrap_err().code(), "stale");
+        }
+        scan.page().await.unwrap();
+        scan.page().await.unwrap();
+        assert_eq!(carried(), [(false, Some(written.context))]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_leaves_the_region_without_failover_or_in_a_confined_keyspace() {
     for is_confined in [false, true] {
         let cluster = two_regions();

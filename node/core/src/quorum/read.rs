@@ -323,7 +323,7 @@ impl Read {
 
     fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self.tally.verdict() {
-            _ if self.is_blocking() => self.decide_blocking(cx),
+            _ if self.is_blocking() && self.covers_min_ctx() => self.decide_blocking(cx),
             QuorumVerdict::Pending => Step::Pending,
             QuorumVerdict::Impossible => self.fail(cx),
             QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice(cx.cluster) => {
@@ -351,6 +351,7 @@ impl Read {
                     Step::Pending
                 }
             }
+            QuorumVerdict::Reached if self.has_crossed() => self.await_repairs(cx),
             QuorumVerdict::Reached => {
                 self.repair(cx);
                 let got = self.got(cx);

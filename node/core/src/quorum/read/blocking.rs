@@ -8,6 +8,7 @@ use shoal_protocol::client::{ClientResponse, Get};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_storage::rules::Rule;
 
 use super::Read;
 use crate::quorum::tally::QuorumVerdict;
@@ -25,10 +26,34 @@ impl Read {
     pub(crate) fn blocking(cluster: ClusterView<'_>, place: Place, scope: Scope) -> Result<Self, RequestError> {
         let info = scope.keyspace(cluster, place.keyspace)?;
         let mut read = Self::within(cluster, info, scope, Get { place, r: None, min_ctx: None, level: None })?;
-        read.tally.add_quorums(scope.quorum(cluster, read.partition, None, |numbers| numbers.w)?.0);
-        read.blocking =
-            Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
+        read.block(cluster)?;
         Ok(read)
+    }
+
+    /// Makes the response wait for the repairs.
+    fn block(&mut self, cluster: ClusterView<'_>) -> Result<(), RequestError> {
+        self.tally.add_quorums(self.scope.quorum(cluster, self.partition, None, |numbers| numbers.w)?.0);
+        self.blocking =
+            Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
+        Ok(())
+    }
+
+    /// Returns whether a quorum read has fetched `min_ctx` from another region. It then blocks, because the client's
+    /// next scan relies on the repair.
+    pub(super) fn has_crossed(&self) -> bool {
+        self.min_ctx.is_some()
+            && !self.weak
+            && self.footprint.is_none()
+            && self.replies.keys().any(|node| !self.tally.lists(*node))
+            && !Rule::FetchedWritesAreSynced.is_broken()
+    }
+
+    /// Goes on as a blocking read.
+    pub(super) fn await_repairs(&mut self, cx: &mut OpContext<'_>) -> Step {
+        match self.block(cx.cluster) {
+            Ok(()) => self.decide_blocking(cx),
+            Err(error) => self.respond(Err(error)),
+        }
     }
 
     pub(crate) const fn is_blocking(&self) -> bool {
@@ -50,7 +75,7 @@ impl Read {
         {
             repairs.in_flight.swap_remove(at);
         }
-        if self.responded { Step::Pending } else { self.decide_blocking(cx) }
+        if self.responded { Step::Pending } else { self.decide(cx) }
     }
 
     /// Asks another replica in the place of `node`, if that was to be repaired.

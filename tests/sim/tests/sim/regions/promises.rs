@@ -12,7 +12,8 @@ use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use shoal_protocol::region::Area;
 use shoal_protocol::region::Level::{Each, Global, Local};
 use shoal_protocol::time::WallTime;
-use shoal_sim::cluster::faults::Act::{Boot, Crash, Drain, Hear, Hush, Mount, Snapshot, Stop, Wipe};
+use shoal_sim::cluster::faults::Act::{Boot, Crash, Disk, Drain, Hear, Hush, Mount, Snapshot, Stop, Wipe};
+use shoal_sim::cluster::faults::DiskAct::Slow;
 use shoal_sim::cluster::faults::Talk::FarCopies;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_storage::rules::Rule;
@@ -110,6 +111,25 @@ fn a_client_that_fails_over_reads_its_own_write() {
         let add = Operate { place: place.clone(), operation: ADD, context: None, w: None, quorum: None, level: None };
         let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else { panic!("no ack") };
         stage.send(1, DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None })).is_ok()
+    });
+}
+
+#[test]
+fn a_write_that_a_read_has_fetched_stays_in_the_new_region() {
+    needs(Rule::FetchedWritesAreSynced, || {
+        let (mut stage, shop) = shop_in(&[1, 1], &["eu", "us"], USUAL);
+        stage.act(Hush(0, FarCopies));
+        let place = Stage::place(shop, 0);
+        let add = Operate { place: place.clone(), operation: ADD, context: None, w: None, quorum: None, level: None };
+        let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else { panic!("no ack") };
+        let get = DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None });
+        stage.act(Disk(1, Slow(20)));
+        stage.send(1, get).unwrap();
+        stage.act(Crash(1));
+        stage.act(Disk(1, Slow(1)));
+        stage.act(Boot(1));
+        stage.pause(30);
+        !stage.read_through(1, shop, 0).unwrap().is_absent(Conflict::Siblings, WallTime(0))
     });
 }
 
