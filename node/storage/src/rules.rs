@@ -384,7 +384,7 @@ impl Rule {
     ];
 
     /// The rules of regions.
-    pub const REGIONS: [Self; 22] = [
+    pub const REGIONS: [Self; 23] = [
         Self::OwnSetCounts,
         Self::LayoutsWithoutOwnRegionCount,
         Self::OutsidersUseFirstRegion,
