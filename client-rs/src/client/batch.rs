@@ -112,13 +112,8 @@ impl Batch {
                 break;
             }
         }
-        for (Item { key, .. }, verdict) in
-            self.items.iter().zip(&verdicts).filter(|(item, _)| item.key.info.area.is_some())
-        {
+        for Item { key, .. } in self.items.iter().filter(|item| item.key.info.area.is_some()) {
             self.client.engine.refresh_routes(key.info.spec.class);
-            if let Some(Ok(BatchResponse::Written(written))) = verdict {
-                key.note_own_write(written);
-            }
         }
         Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(|| Err(missing.clone()))).collect())
     }
@@ -276,7 +271,7 @@ impl Batch {
             }
             bytes += its_bytes;
             let Some(intent) = self.items[*at].intent() else { continue };
-            match session.try_bind(&engine.clock, &intent) {
+            match session.try_bind(&engine.clock, &intent, &engine.region_for(&self.items[*at].key.info)) {
                 Ok(bound) => {
                     sent.push(*at);
                     open.push(bound);

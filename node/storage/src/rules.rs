@@ -223,8 +223,12 @@ pub enum Rule {
     FallbacksStayInRegion,
     /// A read asks other regions for the events of `min_ctx` that its own lacks.
     ContextsCrossRegions,
+    /// Such a read responds only when W replicas of its own region have what it has fetched.
+    FetchedWritesAreSynced,
     /// A relayed write under an index of merged values ends with a read that repairs its replica set.
     RelaysEndWithRepair,
+    /// A query that reads several regions uses no index of merged values.
+    MergedIndexesServeOneRegion,
     /// A node outside of a confined area refuses requests for its data.
     OutsidersRefuseConfined,
     /// When an area changes, a new region pulls from every old one.
@@ -380,14 +384,16 @@ impl Rule {
     ];
 
     /// The rules of regions.
-    pub const REGIONS: [Self; 21] = [
+    pub const REGIONS: [Self; 23] = [
         Self::OwnSetCounts,
         Self::LayoutsWithoutOwnRegionCount,
         Self::OutsidersUseFirstRegion,
         Self::GlobalHasOwnSet,
         Self::FallbacksStayInRegion,
         Self::ContextsCrossRegions,
+        Self::FetchedWritesAreSynced,
         Self::RelaysEndWithRepair,
+        Self::MergedIndexesServeOneRegion,
         Self::OutsidersRefuseConfined,
         Self::PullsFromAllRegions,
         Self::StayingRegionsPull,

@@ -1,5 +1,7 @@
 //! Tests with the nodes `a` to `c` in the far region `us`, and `d` to `f` in the near region `eu`.
 
+use shoal_protocol::object::{Object, Patch, own_total};
+
 use super::*;
 use crate::{Area, Level};
 
@@ -45,6 +47,42 @@ async fn a_client_leaves_a_failed_region_reads_its_write_and_returns_after_a_min
             let Some((_, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
             assert_eq!(get.min_ctx.as_ref(), Some(&written.context));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_in_another_region_first_reads_own_writes_and_reports_a_missing_one_once() {
+    for is_missing in [false, true] {
+        let cluster = two_regions();
+        cluster.set_holders(&[0, 3, 4, 5]);
+        let client = connect(&cluster).await;
+        let written = counter(&client).await.add(1).await.unwrap();
+        let scan = client.keyspace("app").await.unwrap().collection("c").unwrap().scan();
+        let carried = || {
+            let mut contexts = Vec::new();
+            for (node, request) in cluster.log() {
+                if let shoal_protocol::client::ClientRequest::Batch(items) = request
+                    && let [shoal_protocol::client::BatchItem::Get(get)] = &items[..]
+                {
+                    contexts.push((EU.contains(&node.as_str()), get.min_ctx.clone()));
+                }
+            }
+            contexts
+        };
+        scan.page().await.unwrap();
+        for node in EU {
+            cluster.script(node, &[UNAVAILABLE]);
+        }
+        scan.clone().prefix("other").page().await.unwrap();
+        assert!(carried().is_empty() && !is_last_in_eu(&cluster));
+
+        if is_missing {
+            cluster.script("a", &[Act::SayForItem(RequestError::Stale { object: bytes::Bytes::new() })]);
+            assert_eq!(scan.page().await.unwrap_err().code(), "stale");
+        }
+        scan.page().await.unwrap();
+        scan.page().await.unwrap();
+        assert_eq!(carried(), [(false, Some(written.context))]);
     }
 }
 
@@ -99,4 +137,27 @@ async fn a_batch_of_which_a_region_serves_nothing_moves_to_the_next() {
     batch.send().await.unwrap().remove(0).unwrap();
     counter.read().await.unwrap();
     assert!(!is_last_in_eu(&cluster));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_total_of_a_patch_does_not_follow_its_client_to_another_region() {
+    let cluster = two_regions();
+    let client = connect(&cluster).await;
+    let key = counter(&client).await.key().clone();
+    let parts = ["views", "votes"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
+    for moves in [false, false, true, false] {
+        if moves {
+            for node in EU {
+                cluster.script(node, &[UNAVAILABLE]);
+            }
+            key.read().await.unwrap();
+        }
+        key.operate(Operation::Patch(Patch::new(parts.to_vec()).unwrap())).await.unwrap();
+    }
+    let mut totals = Vec::new();
+    for (_, write) in writes(&cluster) {
+        let delta = Object::decode(&write.delta).unwrap();
+        totals.push(delta.context().actors().map(|actor| own_total(&delta, actor, &["votes".into()]).p).sum::<u64>());
+    }
+    assert_eq!(totals, [1, 2, 1, 2]);
 }
