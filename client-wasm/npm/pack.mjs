@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join, resolve } from 'node:path';
 import { brotliCompressSync, gzipSync } from 'node:zlib';
 
-const ONLY_IN_PACKAGE = /^(backend|engine_inline|inline|node|sandbox|testing)|\.d\.ts$/;
+const ONLY_IN_PACKAGE = /^(engine_inline|inline|node|sandbox|testing)|\.d\.ts$/;
 
 const directory = resolve(process.argv[2]);
 const stage = mkdtempSync(join(tmpdir(), 'shoal-package-'));

@@ -96,7 +96,7 @@ export interface Versioned<T = unknown> {
    * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with `unmatched` or `absent` unless
    * the value meets the conditions. With `version`, the key must still have it. Without either, an absent key is created.
    */
-  patch(patch: unknown extends T ? object : Patch<T, never>, options?: { where?: Where; version?: number | null } & Lifetime): Promise<number>;
+  patch(patch: unknown extends T ? object : Patch<T, never>, options?: { where?: Where<T>; version?: number | null } & Lifetime): Promise<number>;
   /** Deletes the value; with a version, only if the key still has it. */
   delete(version?: number): Promise<void>;
   /** Replaces the value by the result of `change`, which is called again if another write comes in between. */
@@ -122,8 +122,10 @@ export interface LockOptions {
   seconds?: number;
   /** The JSON value that readers of the key see while the lock is held. */
   holder?: unknown;
-  /** With `false`, a lock that is taken gives the error `held`. By default the call waits, also for a connection. */
-  wait?: boolean;
+  /** A lock that is still taken after so many seconds, or with `false` at once, gives `held`. By default the call waits, also for a connection. */
+  wait?: boolean | number;
+  /** Called if the lease ends without `release`. */
+  onLost?: () => void;
   /** Ends the waiting at once. A lock that a request in flight still gets is released. It does not end a lease that was returned. */
   signal?: AbortSignal;
 }

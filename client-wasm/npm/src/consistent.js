@@ -3,25 +3,20 @@
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
 
-import { noteDigits, parseWithDigits, withDigits } from './digits.js';
+import { noteDigits, withDigits } from './digits.js';
 import { ShoalError } from './errors.js';
 import { checkJson, parseExact, stringify } from './json.js';
 import { Query } from './query.js';
+import { Call, onAbort, sleep } from './server-call.js';
+import { CHANGED, errorOf, keyspaceOf, newSlot, transportOf } from './server-transport.js';
 import { exactValues } from './terms.js';
 import * as transactions from './transaction.js';
 
 const CALL_MS = 10_000;
+// An attempt of a transaction may have to wait this long for a coordinator that has died.
 const ATTEMPT_MS = 3000;
 const PAUSE_MS = 100;
 const LOOK_EVERY_MS_MAX = 1000;
-const CHANGED = ['changed', 'exists', 'absent'];
-// The refusals that hold for all attempts of a write.
-const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'too_large', 'refused', 'conflict'];
-
-// The result of an attempt for which there was no token. An earlier attempt may have been stored all the same.
-const unsent = ({ code, message }) => ({ code: code ?? 'bad_request', detail: message, retry_after_ms: 1000 });
-
-const newSlot = () => crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
 
 const clients = new WeakMap();
 
@@ -32,86 +27,65 @@ export const snapshot = async (db, addresses) => transactions.snapshot(nodesOf(d
 export const transaction = async (db, work, options) => transactions.transaction(nodesOf(db).transact, work, options);
 
 function nodesOf(db) {
-  const { urls, token, check, routeOf } = db.http;
-  if (urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
-  if (!clients.has(db)) clients.set(db, new Nodes(urls, token, check, routeOf));
+  if (!clients.has(db)) clients.set(db, new Nodes(transportOf(db)));
   return clients.get(db);
 }
 
+// Makes the requests for operations and transactions.
 export class Nodes {
-  #routeOf;
-  #token;
-  #check;
-  #node = 0;
-  #slots = [];
-  #stamp = 0;
+  #transport;
   // By address: the exact value of the last read, if it has long numbers.
   #digits = new Map();
 
-  // `check` throws if no call may begin now. `routeOf(keyspace)` resolves to the URLs that may get its data.
-  constructor(urls, token, check, routeOf = () => urls) {
-    this.#routeOf = routeOf;
-    this.#token = token;
-    this.#check = check;
+  constructor(transport) {
+    this.#transport = transport;
   }
 
-  async write(operation, hedge) {
+  async read(at) {
+    return this.#transport.request(this.#single({ at, get: true }), this.#transport.begin());
+  }
+
+  // A hedged write leaves out the first `skip` nodes, and ends with `signal`.
+  async write(operation, { skip, signal } = {}) {
     checkJson('value', operation);
     this.#restoreDigits(operation);
 
-    const slot = this.#slots.pop() ?? newSlot();
-    this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
-    try {
-      return await this.request({ ...operation, idempotency_key: `${slot}:${this.#stamp}` }, hedge);
-    } finally {
-      this.#slots.push(slot);
-    }
+    // A lease does not depend on the connection of the replica, which has only one node.
+    const isUrgent = operation.renew || operation.release;
+    const call = isUrgent ? new Call(this.#transport.timeoutMs, signal) : this.#transport.begin();
+    return this.#transport.decide((idempotency_key) => ({ ...this.#single({ ...operation, idempotency_key }), skip, isUrgent }), call);
   }
 
-  // The `send` of transaction.js.
-  transact = ({ actions, idempotency_key }) => {
-    if (actions.every((action) => action.get || action.check)) return this.request({ actions });
+  // The `send` of transaction.js. `options` can have `signal` and `timeoutMs`.
+  transact = async ({ actions, idempotency_key: given }, options) => {
+    const call = this.#transport.begin(options);
     for (const action of actions) this.#restoreDigits(action);
-    return this.request({ actions, idempotency_key: idempotency_key ?? `${newSlot()}:${Date.now() * 1000}` }, { isCallersKey: !!idempotency_key });
+    const requestOf = (idempotency_key) => ({
+      method: 'POST',
+      path: 'transaction',
+      body: stringify({ actions, idempotency_key }),
+      keyspaces: [...new Set(actions.map(({ at }) => keyspaceOf(at)))],
+      attemptMs: ATTEMPT_MS,
+      read: (body) => (this.#noteDigits(actions, body.results, exactValues.get(body)?.results), body),
+    });
+    if (actions.every((action) => action.get || action.check)) return this.#transport.request(requestOf(), call);
+    return this.#transport.decideAs(given ?? `${newSlot()}:${Date.now() * 1000}`, requestOf, call, !!given);
   };
 
-  // Sends an operation or a transaction to one node after the other, until there is a verdict or `signal` is aborted. It begins `skip`
-  // nodes after the one that has responded last. An idempotency key of the caller may have been used before, so it is never replaced.
-  async request(operation, { skip = 0, signal, isCallersKey } = {}) {
-    // A lease does not depend on the connection of the replica, which has only one node.
-    if (!operation.renew && !operation.release) this.#check();
-    const urls = await this.#commonRoute(operation.actions ?? [operation], signal);
-    const deadline = performance.now() + CALL_MS;
-    let mayBeStored = false;
-    for (let failures = 1, node = this.#node + skip; ; failures++, node++) {
-      signal?.throwIfAborted();
-      const result = await this.#send(operation, urls[node % urls.length]).catch(unsent);
-      if (!result.code || result.code === 'not_found' || UNMET.includes(result.code)) this.#node = node;
-      if (!result.code || (result.code === 'not_found' && !operation.actions)) return result;
-
-      const error = new ShoalError(result.code, result.detail, result);
-      if (UNMET.includes(error.code)) throw error;
-      const { idempotency_key } = operation;
-      mayBeStored ||= idempotency_key && ['unknown', 'offline'].includes(error.code);
-      mayBeStored ||= isCallersKey && error.code === 'idempotency_key_refused';
-      const isRestamped = result.idempotency_key && !mayBeStored;
-      if (!(error.retryable || isRestamped) || performance.now() > deadline) {
-        throw mayBeStored ? new ShoalError('unknown', error.message, { idempotency_key }) : error;
-      }
-
-      if (isRestamped) operation.idempotency_key = result.idempotency_key;
-      if (this.#node === node) this.#node++;
-      if (failures >= urls.length || result.quota === 'rate') await sleep(result.retry_after_ms ?? PAUSE_MS);
-    }
+  // One operation is sent as a batch, which has the address in its body, because a URL cannot have the parts `.` and `..`.
+  #single({ expires_in, expires_at, ...operation }) {
+    const read = (results) => {
+      this.#noteDigits([operation], results, exactValues.get(results));
+      if (!isServed(results[0])) throw errorOf(results[0]);
+      return results[0];
+    };
+    return { method: 'POST', path: 'batch', parameters: { expires_in, expires_at }, body: stringify([operation]), keyspaces: [keyspaceOf(operation.at)], read };
   }
 
-  // Returns the URLs that may get the data of all these operations.
-  async #commonRoute(operations, signal) {
-    const keyspaces = [...new Set(operations.map(({ at }) => decodeURIComponent(at.split('/')[0])))];
-    const routes = await Promise.all(keyspaces.map((keyspace) => this.#routeOf(keyspace, signal)));
-    const urls = routes[0].filter((url) => routes.every((route) => route.includes(url)));
-    if (urls.length === 0) throw new ShoalError('wrong_region', `none of the client's \`nodes\` may serve ${keyspaces.join(' and ')}`);
-    return urls;
+  #noteDigits(operations, results, exact) {
+    for (const [index, { at, get }] of operations.entries()) {
+      if (isServed(results[index]) && get) noteDigits(this.#digits, at, (exact?.[index].record ?? exact?.[index])?.values?.[0].json);
+    }
   }
 
   #restoreDigits(operation) {
@@ -120,32 +94,9 @@ export class Nodes {
       if (read && operation[name] !== undefined) operation[name] = parseExact(withDigits(stringify(operation[name]), read));
     }
   }
-
-  // One operation is sent as a batch, which has the address in its body, because a URL cannot have the parts `.` and `..`.
-  async #send({ expires_in, expires_at, ...operation }, node) {
-    const { actions } = operation;
-    const token = typeof this.#token === 'function' ? await this.#token() : this.#token;
-    const parameters = Object.entries({ timeout_ms: ATTEMPT_MS * 0.9, expires_in, expires_at }).filter(([, value]) => value != null);
-    const url = new URL(`/v1/${actions ? 'transaction' : 'batch'}?${new URLSearchParams(parameters)}`, node);
-    const headers = token ? { authorization: `Bearer ${token}` } : {};
-    const request = { method: 'POST', headers, body: stringify(actions ? operation : [operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
-    try {
-      const response = await fetch(url, request);
-      const body = parseWithDigits(await response.text());
-      if (!response.ok && body.code) return body;
-
-      const [results, exact] = [body, exactValues.get(body)].map((one) => (actions ? one?.results : one));
-      for (const [index, { at, get }] of (actions ?? [operation]).entries()) {
-        const isRead = [undefined, 'not_found'].includes(results[index].code) && get;
-        if (isRead) noteDigits(this.#digits, at, (exact?.[index].record ?? exact?.[index])?.values?.[0].json);
-      }
-      if (response.ok) return actions ? body : results[0];
-    } catch {
-      // The response is lost, or does not come from a node.
-    }
-    return { code: 'offline', detail: `no response from ${url.origin}` };
-  }
 }
+
+const isServed = ({ code }) => !code || code === 'not_found';
 
 export class Versioned {
   #nodes;
@@ -168,7 +119,7 @@ export class Versioned {
   apply = (operation, hedge) => this.#nodes.write({ ...this.#terms, ...operation }, hedge);
 
   async read() {
-    const result = await this.#nodes.request({ at: this.#terms.at, get: true });
+    const result = await this.#nodes.read(this.#terms.at);
     const record = result.code ? undefined : (result.record ?? result);
     if (record && !record.version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
     return { ...transactions.stateOf(record), fence: record?.lease?.fence ?? null };
@@ -222,8 +173,7 @@ export class Versioned {
 export function acquire(key, options = {}, closed) {
   const { signal } = options;
   return new Promise((resolve, reject) => {
-    const abort = () => reject(signal.reason);
-    signal?.addEventListener('abort', abort);
+    const forget = onAbort(signal, () => reject(signal.reason));
     // A request in flight goes on, because only its response has the token that releases the lock.
     contend(key, options, closed)
       .then((lease) => {
@@ -232,11 +182,13 @@ export function acquire(key, options = {}, closed) {
         return lease.release();
       })
       .catch(reject)
-      .finally(() => signal?.removeEventListener('abort', abort));
+      .finally(forget);
   });
 }
 
-async function contend(key, { seconds = 10, holder = null, wait = true, signal }, closed) {
+async function contend(key, { seconds = 10, holder = null, wait = true, signal, onLost }, closed) {
+  const deadline = wait === true ? Infinity : performance.now() + wait * 1000;
+  const leftMs = () => deadline - performance.now();
   for (;;) {
     signal?.throwIfAborted();
     try {
@@ -247,13 +199,13 @@ async function contend(key, { seconds = 10, holder = null, wait = true, signal }
         requestedAt = performance.now();
         await key.apply({ renew: fence });
       }
-      return new Lease(key, fence, seconds * 1000, requestedAt, closed);
+      return new Lease(key, fence, seconds * 1000, requestedAt, { closed, onLost });
     } catch (error) {
-      if (!wait || !(error.retryable || ['held', 'not_held'].includes(error.code))) throw error;
+      if (!(leftMs() > 0) || !(error.retryable || ['held', 'not_held'].includes(error.code))) throw error;
     }
     // A read costs the nodes less than a refused write.
-    do await sleep(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()), signal);
-    while (!signal?.aborted && (await key.read().then(({ fence }) => fence, () => null)));
+    do await sleep(Math.min(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()), leftMs()), signal);
+    while (!signal?.aborted && leftMs() > 0 && (await key.read().then(({ fence }) => fence, () => null)));
   }
 }
 
@@ -262,15 +214,17 @@ class Lease {
   #length;
   // When the last successful request began. The monotonic clock may stand still while a device sleeps, so both clocks count.
   #requested;
+  #isReleased = false;
   #lost = new AbortController();
   signal = this.#lost.signal;
 
-  constructor(key, fence, length, requestedAt, closed) {
+  constructor(key, fence, length, requestedAt, { closed, onLost }) {
     this.fence = fence;
     this.#key = key;
     this.#length = length;
     this.#requested = [requestedAt, Date.now() - (performance.now() - requestedAt)];
-    closed.addEventListener('abort', () => this.#lose(), { signal: this.signal });
+    onAbort(this.signal, onAbort(closed, this.#lose));
+    this.signal.addEventListener('abort', () => this.#isReleased || onLost?.());
     this.#renew();
     this.#expire();
   }
@@ -280,12 +234,13 @@ class Lease {
   }
 
   async release() {
+    this.#isReleased = true;
     this.#lose();
     await this.#key.apply({ release: this.fence });
   }
 
   [Symbol.asyncDispose ?? Symbol.for('asyncDispose')]() {
-    return this.release();
+    return this.#isReleased ? Promise.resolve() : this.release();
   }
 
   #left = () => this.#length - Math.max(performance.now() - this.#requested[0], Date.now() - this.#requested[1]);
@@ -317,14 +272,4 @@ class Lease {
     while (this.isHeld) await sleep(this.#left(), this.signal);
     this.#lose();
   }
-}
-
-// Resolves after a time, or when `signal` is aborted.
-function sleep(ms, signal) {
-  return new Promise((resolve) => {
-    const end = () => (clearTimeout(timer), signal?.removeEventListener('abort', end), resolve());
-    const timer = setTimeout(end, Math.max(ms, 0));
-    if (signal?.aborted) end();
-    else signal?.addEventListener('abort', end);
-  });
 }

@@ -261,10 +261,10 @@ export interface Invitation {
 }
 
 /** Keys and texts sort by their bytes in UTF-8. An invalid query gives `bad_query`, which names the place and the remedy. */
-export interface Query {
-  where?: Where;
+export interface Query<T = unknown> {
+  where?: Where<T>;
   /** The path of the field to sort by; rows without it are left out. Default: the only field with a range, or else the key. */
-  order?: string;
+  order?: FieldPath<T> | '__key__';
   reverse?: boolean;
   /** Most rows, from 1. Default: 100 for `find`, all for `live`. Counts and aggregates ignore it. */
   limit?: number;
@@ -285,17 +285,33 @@ export interface Query {
  * One branch of `or` must hold as well: `{ done: false, or: [{ urgent: true }, { due: { lt: 5 } }] }`. All branches together have up to
  * 32 conditions and 100 values. A branch has no `or`, and no condition on the key.
  */
-export type Where = { readonly [path: string]: Scalar | Conditions | readonly Branch[] };
+export type Where<T = unknown> = string extends FieldPath<T>
+  ? { readonly [path: string]: Scalar | Conditions | readonly Branch[] }
+  : Branch<T> & { readonly __key__?: string | Conditions; readonly or?: readonly Branch<T>[] };
+
+/**
+ * The paths of the fields of `T`, such as `'customer.city'`. They lead through arrays, and their first four names are checked.
+ * Without a type, each text is a path.
+ */
+export type FieldPath<T, Above extends unknown[] = []> = unknown extends T ? string
+  : T extends Scalar | Uint8Array | undefined ? never
+  : Above['length'] extends 4 ? string
+  : T extends readonly (infer E)[] ? FieldPath<Exclude<E, readonly unknown[]>, Above>
+  : string extends keyof T ? string
+  : { [K in keyof T & (string | number)]: FieldName<`${K}`> | `${FieldName<`${K}`>}.${FieldPath<T[K], [...Above, K]>}` }[keyof T & (string | number)];
+
+/** A name in a path. One that needs a backslash is not checked further. */
+export type FieldName<K extends string> = K extends `${string}${'.' | ',' | '\\'}${string}` ? `${string}\\${string}` : K;
 
 /** `undefined` gives `bad_query`. It is listed because TypeScript infers it for the fields of the other branches. */
-export type Branch = { readonly [path: string]: Scalar | Conditions | undefined };
+export type Branch<T = unknown> = { readonly [P in FieldPath<T>]?: Scalar | Conditions | undefined };
 
 /** One path, or several. */
-export type Paths = string | readonly string[];
+export type Paths<T = unknown> = FieldPath<T> | readonly FieldPath<T>[];
 
-export interface SelectQuery extends Query {
+export interface SelectQuery<T = unknown> extends Query<T> {
   /** Up to 32 fields to return: `['title', 'customer.city']`. */
-  select: Paths;
+  select: Paths<T>;
 }
 
 /** A row of a query with `select`. No schema checks it, so rows that are `invalid` as documents come, too. */
@@ -307,7 +323,7 @@ export interface Projection<T = unknown> extends Pick<Row, 'key' | 'collection' 
 export type Selected<T> = T extends readonly (infer E)[] ? readonly Selected<E>[] : { readonly [K in keyof T]?: Selected<T[K]> };
 
 /** Up to 8 aggregates in all. Each element of an array counts, and of concurrent values only the one that is shown. */
-export type AggregateQuery = Query & { sum?: Paths; min?: Paths; max?: Paths } & ({ sum: Paths } | { min: Paths } | { max: Paths });
+export type AggregateQuery<T = unknown> = Query<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> } & ({ sum: unknown } | { min: unknown } | { max: unknown });
 
 /** The aggregates of all matching rows, valid or not, by path. */
 export interface Aggregates {
@@ -441,28 +457,28 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   /** Deletes the content of a key, whatever its type. */
   delete(key: string): Write;
   /** Returns a page of rows with only the selected fields. */
-  find(query: SelectQuery, options?: FindOptions): Promise<Page<Projection<S>>>;
+  find(query: SelectQuery<V | S>, options?: FindOptions): Promise<Page<Projection<S>>>;
   /**
    * Returns a page of rows. If this browser keeps the collection, they come from its copy once that is loaded, and include pending
    * writes. Otherwise they come from the nodes, without pending writes. Can fail with `not_available_offline` or `needs_index`.
    */
-  find(query?: Query, options?: FindOptions): Promise<Page<R>>;
+  find(query?: Query<V | S>, options?: FindOptions): Promise<Page<R>>;
   /** Returns the number of rows on all pages, valid or not. Fails like `find`, and with `unavailable` if too few replicas respond. */
-  count(query?: Query, options?: FindOptions): Promise<number>;
+  count(query?: Query<V | S>, options?: FindOptions): Promise<number>;
   /**
    * Returns sums, minima and maxima: `(await orders.aggregate({ sum: 'cents' })).sum.cents`. Fails like `count`, and with `limit` if a sum
    * has over 400 digits on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
    */
-  aggregate(query: AggregateQuery, options?: FindOptions): Promise<Aggregates>;
+  aggregate(query: AggregateQuery<V | S>, options?: FindOptions): Promise<Aggregates>;
   /** Follows aggregates of this browser's copy. It keeps all matching rows in memory, and adds them up again when one changes. */
-  live(query: AggregateQuery): Live<LiveAggregates>;
+  live(query: AggregateQuery<V | S>): Live<LiveAggregates>;
   /** Follows rows with only the selected fields. */
-  live(query: SelectQuery): Live<Rows<Projection<S>>>;
+  live(query: SelectQuery<V | S>): Live<Rows<Projection<S>>>;
   /**
    * Returns the rows of this browser's copy with pending writes, and keeps them up to date. A row is the same object until it
    * changes or is acknowledged. Equal queries give the same object, so a component can call this while it renders.
    */
-  live(query?: Query): Live<Rows<R>>;
+  live(query?: Query<V | S>): Live<Rows<R>>;
   /**
    * Calls `listener` with the rows that this browser has, and from then on with those that change, in no particular order. Many
    * rows come in several calls, and none before this one returns. `complete` says that the collection is loaded and the listener
@@ -494,9 +510,9 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   get(id: string, options?: { signal?: AbortSignal }): Promise<T | null>;
   /** Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid. */
   live(id: string): Live<T | null | undefined>;
-  live(query: AggregateQuery): Live<LiveAggregates>;
-  live(query: SelectQuery): Live<Rows<Projection<Omit<In, 'id'>>>>;
-  live(query?: Query): Live<Rows<T>>;
+  live(query: AggregateQuery<T | Omit<In, 'id'>>): Live<LiveAggregates>;
+  live(query: SelectQuery<T | Omit<In, 'id'>>): Live<Rows<Projection<Omit<In, 'id'>>>>;
+  live(query?: Query<T | Omit<In, 'id'>>): Live<Rows<T>>;
   /** Whether a write to the document has not reached enough nodes yet. */
   pending(id: string): boolean;
   /** `undefined` if there are none. Writing a field resolves its conflict. */

@@ -6,7 +6,7 @@
 
 import { parseWithDigits } from './digits.js';
 import { ShoalError } from './errors.js';
-import { checkJson, stringify } from './json.js';
+import { checkJson, stringify, textOf } from './json.js';
 import { Query } from './query.js';
 
 const PAUSE_FIRST_MS = 10;
@@ -142,7 +142,7 @@ class Run {
 }
 
 // Returns the results in the form of the JSON API.
-async function perform(send, actions, idempotency_key) {
+export async function perform(send, actions, idempotency_key) {
   if (!Array.isArray(actions)) throw misuse('a commit takes an array of actions');
   if (actions.length === 0) return [];
   try {
@@ -175,7 +175,17 @@ function sumOf({ value = 0 }, { at, add, least = -INTEGER_MAX - 1n, most = INTEG
 export function encodeAddress(address) {
   const parts = typeof address === 'string' ? address.split('/') : address;
   if (!Array.isArray(parts) || parts.some((part) => part == null)) throw misuse('an address must be a string, or an array of its parts');
-  return parts.map((part) => encodeURIComponent(part).replaceAll('.', '%2E')).join('/');
+  return parts.map(encodePart).join('/');
+}
+
+function encodePart(part) {
+  if (part instanceof Uint8Array) {
+    const text = textOf(part, 0, part.length);
+    // One key has one form, because sessions and transactions tell keys apart by it.
+    return text === undefined ? Array.from(part, (byte) => `%${byte.toString(16).padStart(2, 0)}`).join('') : encodePart(text);
+  }
+  if (/\p{Surrogate}/u.test(part)) throw misuse('an address cannot have half of a surrogate pair');
+  return encodeURIComponent(part).replaceAll('.', '%2E');
 }
 
 // Reads the record of a consistent key. Without one, the key is absent.
@@ -186,7 +196,7 @@ export function stateOf(record) {
   return { value, version: record.version, ...(expires_at && { expiresAt: expires_at }) };
 }
 
-function copyOf(value) {
+export function copyOf(value) {
   checkJson('value', value);
   return parseWithDigits(stringify([value]))[0];
 }

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Nodes, Versioned, acquire } from '../src/consistent.js';
+import { lock } from '../src/consistent.js';
 import { ShoalError } from '../src/errors.js';
 
 // Nodes a, b and c grant everything, once `world.delay` for their name has resolved.
@@ -17,10 +17,11 @@ function start(t) {
     return { ok: true, text: () => '[{"fence":7}]' };
   });
 
-  const nodes = new Nodes(['http://a', 'http://b', 'http://c'], null, () => {
+  const check = () => {
     if (world.isOffline) throw new ShoalError('offline', 'no connection');
-  });
-  world.lock = (options) => acquire(new Versioned(nodes, 'core/locks/a'), options, new AbortController().signal);
+  };
+  const db = { http: { urls: ['http://a', 'http://b', 'http://c'], check, closed: new AbortController().signal } };
+  world.lock = (options) => lock(db, 'core/locks/a', options);
   world.pass = async (ms) => {
     for (const end = now + ms; now < end; await new Promise(setImmediate)) {
       now += 10;

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { add, addToSet, open as openClient } from 'shoal-client';
 import { versioned } from 'shoal-client/consistent';
-import { Indexes } from 'shoal-client/backend';
+import { Client } from 'shoal-client/server';
 import { parse, parseExact, stringify } from '../src/json.js';
 import { NODES, connect as connectPage, open, site, tab, until } from './cluster.mjs';
 
@@ -116,13 +116,13 @@ test('a backend creates an index, which serves collections that are not kept', a
   await orders.update('o30', { cents: add(100) }).acked;
   await assert.rejects(orders.update('absent', { cents: 1 }).acked, { code: 'not_found' });
 
-  const indexes = new Indexes({ nodes, keyspace: 'docs' });
-  await indexes.create('price', { collection: 'orders', paths: ['cents'] }, { wait: true });
+  const server = Client.of(shoal);
+  await server.createIndex('docs/orders', 'cents', { name: 'price', wait: true });
   const page = await orders.find({ order: 'cents' });
   assert.deepEqual([page.rows.map(({ id }) => id), page.index], [['o2', 'o100', 'o30'], 'price']);
   assert.deepEqual((await shoal.collection('docs').find({ where: { cents: 2 } })).rows, [{ collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false }]);
-  await indexes.drop('price');
-  while ((await indexes.list()).length > 0);
+  await server.dropIndex('docs', 'price');
+  while ((await server.indexes('docs')).length > 0);
 });
 
 test('a consistent key is patched only if it meets the conditions', async () => {

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { open } from 'shoal-client';
 import { lock, versioned } from 'shoal-client/consistent';
-import { SigningKey } from 'shoal-client/backend';
+import { SigningKey } from 'shoal-client/server';
 import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start('--auth', 'on');
@@ -46,7 +46,7 @@ test('a write whose response is lost is `unknown` if the user changes before it 
 
 test('an error page is no token, the issuer belongs to the account, and a refused token needs a login', async (t) => {
   assert.throws(() => open({ nodes: cluster.url(0), token: () => null }), { code: 'config' });
-  for (const [token, auth] of [['502 Bad Gateway', 'unknown'], [key.sign('ada', []), 'other-user'], ['shoal_unknown', 'needs-login']]) {
+  for (const [token, auth] of [['502 Bad Gateway', 'unknown'], [await key.sign('ada', []), 'other-user'], ['shoal_unknown', 'needs-login']]) {
     const shoal = open({ nodes: cluster.url(0), account: { iss: 'https://id.example.com', sub: 'ada' }, token: () => token });
     t.after(() => shoal.close({ force: true }));
     await shoal.documents('app/drafts').insert({});

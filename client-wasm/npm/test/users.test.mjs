@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { createServer } from 'node:http';
 import { rmSync } from 'node:fs';
 import { after, before, test } from 'node:test';
-import { SigningKey, grant } from '../dist/backend.js';
+import { SigningKey, grant } from '../dist/server.js';
 import { Cluster, browser, until } from './cluster.mjs';
 
 let cluster;
@@ -16,10 +16,10 @@ before(async () => {
   cluster = await Cluster.start('--auth', 'on');
   const key = new SigningKey(await cluster.run(['signing-key', 'create', 'shop', '--grant', 'write:app/user']));
   // Here the query names the user. A real backend uses its login session.
-  backend = createServer(({ url }, response) => {
+  backend = createServer(async ({ url }, response) => {
     const user = new URL(url, 'http://localhost').searchParams.get('user');
     response.setHeader('access-control-allow-origin', '*');
-    response.end(key.sign(user, [grant`write:app/user:${user}`], { lifetime: 3 }));
+    response.end(await key.sign(user, [grant`write:app/user:${user}`], { lifetime: 3 }));
   });
   await new Promise((done) => backend.listen(0, '127.0.0.1', done));
 });

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import * as Y from 'yjs';
-import { SigningKey } from '../dist/backend.js';
+import { SigningKey } from '../dist/server.js';
 import { open } from '../dist/node.js';
 import { sandbox } from '../dist/testing-node.js';
 import { ShoalProvider, clearDocument, rejectedText } from '../dist/yjs.js';

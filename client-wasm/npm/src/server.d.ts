@@ -1,0 +1,404 @@
+/**
+ * The client for servers, such as Node.js. It has no replica and needs only `fetch` and WebCrypto. A write resolves when the nodes have
+ * acknowledged it. The methods are those of the Python client, in camel case.
+ *
+ * ```js
+ * const shoal = new Client(process.env.SHOAL_URL, { token: process.env.SHOAL_TOKEN });
+ * await shoal.patch('docs/orders/17', { state: 'paid', edits: Operation.counterAdd(1) });
+ * ```
+ */
+
+import type { Action, Bounds, Fenced, Lease, LockOptions } from './consistent.js';
+import type { Files } from './files-remote.js';
+import type { Aggregates, Conflicts, Element, Group, Json, Level, Membership, Patch, Paths, Query, Selected, Shoal, Where } from './index.js';
+import { ShoalError } from './index.js';
+
+export { ShoalError };
+export type { Action, Lease, LockOptions } from './consistent.js';
+export type { Aggregates, FieldPath, Level, Query, Where } from './index.js';
+
+/** `'docs/users/ada'`, which is split at each slash, or `['docs', 'users', name]` if a part comes from a user. */
+export type Address = string | readonly (string | Uint8Array)[];
+
+export interface ClientOptions {
+  /** A function is called before each request, so it should keep its token for a while. */
+  token?: string | (() => string | Promise<string>);
+  /** Longest duration of a call, retries included; of an iteration or an aggregate, for each page. Default: 10,000. */
+  timeoutMs?: number;
+  /** The region to use. Default: the nearest one that stores the keyspace. */
+  region?: string;
+  /** Whether to move to another region when this one fails. The client returns after a healthy minute. Default: true. */
+  failover?: boolean;
+  /** The default of each call's `level`. */
+  level?: Level;
+  /** Replaces the global `fetch`. It must not repeat requests. */
+  fetch?: typeof fetch;
+}
+
+export interface CallOptions {
+  /** Ends the call with `signal.reason`, or with `UnknownOutcome` if a write may have been sent. */
+  signal?: AbortSignal;
+  timeoutMs?: number;
+}
+
+/** `level`, `r` and `w` replace the settings of the keyspace. */
+export type LevelOptions = CallOptions & { level?: Level };
+export type ReadOptions = LevelOptions & { r?: number };
+export type WriteOptions = LevelOptions & { w?: number };
+/** After so many seconds, or at so many milliseconds since 1970. Default: the lifetime of the read `after`, or else the keyspace's `ttl`. */
+export type Expiry = { expiresIn?: number; expiresAt?: number | null };
+/** With `below`, the collections below the address count as well. That costs as much as a request to the whole keyspace. */
+export type Scope = LevelOptions & { below?: boolean };
+export type ScanOptions = Scope & Omit<Query, 'where' | 'order'>;
+export type FindOptions<T> = Scope & Query<T>;
+export type CountOptions<T> = Scope & Pick<Query<T>, 'where' | 'prefix' | 'from' | 'to'>;
+export type Changes<T, C> = unknown extends T ? object : Patch<T, C>;
+
+export interface After<R> extends Fenced {
+  /**
+   * The write replaces only what this read has seen, and unchanged numbers keep all their digits. In a consistent keyspace it fails with
+   * `changed`, `exists` or `absent` unless the key is still as it was read. `null` is no condition.
+   */
+  after?: R | null;
+}
+
+/** Each method fails with a `ShoalError`; with `config` for an unknown option. Nothing was stored, except after an `UnknownOutcome`. */
+export class Client implements AsyncDisposable {
+  /**
+   * `nodes` is the `shoal://` URL that `shoal connect-info` prints, or URLs such as `'https://n1:7400,https://n2:7400'`. `fetch` cannot
+   * check a pin, so set `NODE_EXTRA_CA_CERTS` to the file that `shoal connect-info --ca` prints. Use one client for the whole program.
+   */
+  constructor(nodes: string | URL | readonly (string | URL)[], options?: ClientOptions);
+  /** Returns the client with the nodes and the user of a page. It needs a connection, does not see pending writes, and ends only with `db`. */
+  static of(db: Shoal): Client;
+  /** Ends the watches and the renewal of locks. Calls in flight go on, and new ones fail with `closed`. */
+  close(): Promise<void>;
+  [Symbol.asyncDispose](): Promise<void>;
+
+  /** Reads a key as plain JSON; `null` if it is absent. */
+  getDocument<T = unknown>(address: Address, options?: ReadOptions): Promise<Document<T> | null>;
+  /** Writes a whole document of up to 256 fields. With `after`, it fails with `counter_changed` if it cannot tell which additions were read. */
+  putDocument<T extends object = object>(address: Address, value: T, options?: WriteOptions & Expiry & After<Document>): Promise<Written>;
+  /**
+   * Changes up to 256 fields by a JSON merge patch (RFC 7396). A value can also be an `Operation`, or an array of them for a set.
+   * A patch creates an absent document; under `delete_wins` it fails with `not_found`. A consistent keyspace takes no `Operation`, but
+   * `where`, which fails with `unmatched` or `absent`.
+   */
+  patch<T = unknown>(
+    address: Address,
+    changes: NoInfer<Changes<T, Operation | readonly Operation[]>>,
+    options?: WriteOptions & Expiry & After<Document> & { where?: NoInfer<Where<T>> },
+  ): Promise<Written>;
+  /** Reads a key of any type. An absent key is an entry that `isAbsent`. */
+  get<T = unknown>(address: Address, options?: ReadOptions): Promise<Entry<T>>;
+  /** Writes a JSON value, or a `Uint8Array` of `contentType`. Without `after`, it replaces the present value. */
+  put(address: Address, value: unknown, options?: WriteOptions & Expiry & After<Entry> & { contentType?: string }): Promise<Written>;
+  /**
+   * Replaces the siblings of a register by the result of `merge`, and keeps their expiry. A concurrent write becomes a new sibling;
+   * under `lww`, one of the two is lost. In a consistent keyspace, `merge` gets no value or one, and is called again.
+   */
+  update<T = unknown>(address: Address, merge: (siblings: T[]) => T | Promise<T>, options?: WriteOptions & { expiresIn?: number }): Promise<Written>;
+  delete(address: Address, options?: WriteOptions & After<Entry | Document>): Promise<Written>;
+  /** Applies an operation. It counts once, however often the client has to send it, unless the result says `atLeastOnce`. */
+  apply(address: Address, operation: Operation, options?: WriteOptions & { expiresIn?: number; quorum?: 'strict' | 'sloppy' }): Promise<Written>;
+  /** Sends the `write` of an `UnknownOutcome` again. */
+  repeat(write: PendingWrite, options?: CallOptions): Promise<Written>;
+  /** Reads up to 1,000 keys with one request. Returns an entry or an error for each. */
+  getMany<T = unknown>(addresses: readonly Address[], options?: LevelOptions): Promise<(Entry<T> | ShoalError)[]>;
+  /** Applies up to 1,000 independent operations. They have no session, so the request is not repeated once it may be stored. */
+  applyMany(operations: readonly (readonly [Address, Operation])[], options?: WriteOptions): Promise<(Written | ShoalError)[]>;
+
+  /** Writes a JSON value into an absent key of a consistent keyspace, or fails with `exists`. Returns its version. */
+  create(address: Address, value: unknown, options?: CallOptions & Expiry): Promise<number>;
+  /** Writes a JSON value if the key still has `version`, or fails with `changed` or `absent`. Returns the new version. */
+  replace(address: Address, version: number, value: unknown, options?: CallOptions & Expiry & Fenced): Promise<number>;
+  /** Adds to a number in a consistent keyspace, or fails with `too_little` or `too_much`. Returns the result; beyond 2^53 as a `bigint`. */
+  add(address: Address, by: number | bigint, options?: CallOptions & Bounds & Fenced): Promise<number>;
+  /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
+  next(address: Address, count?: number, options?: CallOptions): Promise<number>;
+  /**
+   * Applies up to 100 actions on different keys of consistent keyspaces, all or none. Fails with `refused` if conditions do not hold, which
+   * `error.unmet` lists, and with `conflict` if the keys stay busy. After an `UnknownOutcome`, pass the same actions and its
+   * `problem.idempotency_key` within a minute to learn the outcome.
+   */
+  commit(actions: readonly Action[], options?: CallOptions & { idempotencyKey?: string }): Promise<ActionResult[]>;
+  /** Reads up to 100 different keys of consistent keyspaces as they were at one moment. */
+  snapshot<T = unknown>(addresses: readonly Address[], options?: CallOptions): Promise<Entry<T>[]>;
+  /**
+   * Calls `work`, commits its writes if no key that it has read has changed, and returns its result. Otherwise it calls `work` again, so that
+   * must have no other effects. Fails as `commit` does. `timeoutMs` applies to each request, and ends the repetitions with `conflict`.
+   */
+  transaction<R>(work: (tx: Transaction) => R | Promise<R>, options?: CallOptions): Promise<R>;
+  /** Acquires a lock in a consistent keyspace, and renews its lease in the background. `timeoutMs` is the default of `wait`. */
+  lock(address: Address, options?: LockOptions & CallOptions): Promise<Lease>;
+
+  /** Yields the entries of a collection or keyspace, in the order of their collections and keys; all of them without a `limit`. */
+  scan<T = unknown>(address: Address, options?: ScanOptions): AsyncGenerator<Entry<T>, void>;
+  scanPage<T = unknown>(address: Address, options?: ScanOptions): Promise<Page<Entry<T>>>;
+  /** Yields the matching documents; all of them without a `limit`. Fails with `bad_query`, or `needs_index` if there are too many to sort. */
+  find<T = unknown>(address: Address, options?: NoInfer<FindOptions<T>>): AsyncGenerator<Document<T>, void>;
+  findPage<T = unknown>(address: Address, options?: NoInfer<FindOptions<T>>): Promise<Page<Document<T>>>;
+  /** Yields up to 32 fields of the rows of `find`. */
+  select<T = unknown>(address: Address, fields: NoInfer<Paths<T>>, options?: NoInfer<FindOptions<T>>): AsyncGenerator<Projection<T>, void>;
+  selectPage<T = unknown>(address: Address, fields: NoInfer<Paths<T>>, options?: NoInfer<FindOptions<T>>): Promise<Page<Projection<T>>>;
+  /** Counts the rows of `find`. The nodes read them, so its time grows with their number. */
+  count<T = unknown>(address: Address, options?: NoInfer<CountOptions<T>>): Promise<number>;
+  /** Returns the count with up to 8 sums, minima and maxima. */
+  aggregate<T = unknown>(address: Address, options?: NoInfer<CountOptions<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> }>): Promise<Aggregates>;
+  /** Deletes the keys of a collection or keyspace, and returns their number. `dryRun` only counts. After an error, call it again for the rest. */
+  clear(address: Address, options?: Scope & WriteOptions & { prefix?: string; dryRun?: boolean }): Promise<number>;
+  /**
+   * Yields the content of a collection or keyspace (unless `initial` is false), and then every change. Store `change.position` after the
+   * work for a change, and pass it to continue there; the last changes may come again. The watch leaves a node that stops or hangs. It throws
+   * if no node has served it for `timeoutMs`, if the token is refused, and with `keyspace_gone` or `limit`. It ends when the client is closed.
+   */
+  watch<T = unknown>(address: Address, options?: CallOptions & { position?: string | null; below?: boolean; initial?: boolean }): AsyncGenerator<Change<T>, void>;
+  /** Returns the files that are stored in a collection. */
+  files(path: string | readonly string[]): Files;
+
+  /**
+   * Creates an index of one to four fields, unless the same one exists. It needs `admin`. The index serves each collection at or below
+   * `address`, or with `across` the whole keyspace. With `wait` the call returns when the index is built, however long that takes.
+   */
+  createIndex<T = unknown>(address: Address, paths: NoInfer<Paths<T>>, options?: CallOptions & { name?: string; across?: boolean; wait?: boolean }): Promise<Index>;
+  indexes(keyspace: string, options?: CallOptions): Promise<Index[]>;
+  /** Removes an index, or fails with `not_found`. */
+  dropIndex(keyspace: string, name: string, options?: CallOptions): Promise<void>;
+  /** Lists the keyspaces. Their settings have the names of the JSON API. */
+  keyspaces(options?: CallOptions): Promise<{ readonly name: string; readonly settings: { readonly [name: string]: Json } }[]>;
+  /** Lists the collections, or those at and `below` one, in no particular order. The nodes read all their content. */
+  collections(keyspace: string, options?: CallOptions & { prefix?: string; below?: string }): Promise<CollectionSize[]>;
+  /** Creates a keyspace, or fails with `keyspace_exists`. */
+  createKeyspace(name: string, options: CallOptions & KeyspaceSettings): Promise<void>;
+  /** Removes a keyspace with all its data. */
+  dropKeyspace(name: string, options?: CallOptions): Promise<void>;
+
+  /** Returns the caller, and its grants outside of groups. */
+  me(options?: CallOptions): Promise<Readonly<{ user: string | null; issuer: string | null; email: string | null; grants: readonly string[] }>>;
+  /** Creates a group. That of a service, which needs `write:access`, has no members. The same `nonce` of 32 hex digits gives the same group. */
+  createGroup(kind: string, options?: CallOptions & { nonce?: string }): Promise<GroupSummary & { readonly role: string | null }>;
+  showGroup(id: string, options?: CallOptions): Promise<Omit<Group, 'role'> & { readonly role: string | null; readonly deleted: boolean }>;
+  deleteGroup(id: string, options?: CallOptions): Promise<void>;
+  /** Adds a user by its id, or changes its role. Adding needs `write:access`. */
+  addMember(group: string, user: string, role: string, options?: CallOptions): Promise<void>;
+  removeMember(group: string, user: string, options?: CallOptions): Promise<void>;
+  /** Returns an invitation for one person, valid for `expiresIn` seconds (default and limit: 7 days). A page accepts its `code`. */
+  invite(group: string, role: string, options?: CallOptions & { email?: string; expiresIn?: number }): Promise<{ readonly id: string; readonly code: string }>;
+  /** Yields the memberships of a user. It needs `read:access`. */
+  groups(options: CallOptions & { user: string }): AsyncGenerator<Membership, void>;
+  /** Yields all groups. It needs `read:access`. */
+  groups(options?: CallOptions): AsyncGenerator<GroupSummary & { readonly deleted: boolean; readonly members_count: number }, void>;
+  /** Yields the users who have logged in. It needs `read:access`. */
+  users(options?: CallOptions & { search?: string; email?: string }): AsyncGenerator<Profile, void>;
+  /** Returns the id of a user, also before the first login. `issuer` is its name in the policy. */
+  userId(issuer: string, subject: string, options?: CallOptions): Promise<string>;
+  /** Deletes the profile of a user, but neither its memberships nor its data. */
+  deleteUser(id: string, options?: CallOptions): Promise<void>;
+}
+
+/** Some replica may have stored the write. Pass `write` to `repeat`; calling the first method again is another write. */
+export class UnknownOutcome extends ShoalError {
+  /** `null` if the request had no session, and in a consistent keyspace. Read the key then, and decide. */
+  readonly write: PendingWrite | null;
+}
+
+/** A write with its number in a session. It is plain JSON, and counts once, however often `repeat` sends it in the next seven days. */
+export type PendingWrite = { readonly [name: string]: Json };
+
+/** A change of one key. A removal takes away what its replica holds, or with `after` only what a read has seen. */
+export class Operation {
+  /** Takes an operation of the JSON API, such as `{ document: { title: 'Milk' } }`. */
+  constructor(document: object);
+  /** Writes a JSON value. In a keyspace with siblings, it replaces other values only with `after`. */
+  static put(value: unknown): Operation;
+  static delete(): Operation;
+  static counterAdd(by: number | bigint): Operation;
+  static counterReset(): Operation;
+  static setAdd(element: Element): Operation;
+  /** A concurrent addition wins. */
+  static setRemove(element: Element): Operation;
+  static setClear(): Operation;
+  /** A concurrent enable wins. */
+  static flag(on: boolean): Operation;
+  /** Returns the operation for a field of a map: `Operation.counterAdd(1).at('milk', 'wanted')`. */
+  at(field: string, ...inner: string[]): Operation;
+  /** Returns the operation that replaces or removes only what `read` has seen, and keeps its lifetime. */
+  after(read: Entry | Document): Operation;
+}
+
+/** The writes are sent when the function has returned. An `add` or a `patch` must be the only write to its key, and the key's last use. */
+export interface Transaction {
+  /** Returns the value of a key, after this transaction's own put or delete; `null` if it is absent. */
+  get<T = unknown>(address: Address): Promise<T | null>;
+  snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | null)[]>;
+  /** Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read. */
+  put(address: Address, value: unknown, options?: Expiry & Fenced): void;
+  /** The transaction is `refused` unless the value matches `where`. */
+  patch<T = unknown>(address: Address, changes: NoInfer<Changes<T, never>>, options?: { where?: NoInfer<Where<T>> } & Expiry & Fenced): void;
+  add(address: Address, by: number | bigint, options?: Bounds & Fenced): void;
+  delete(address: Address, options?: Fenced): void;
+}
+
+export interface ActionResult {
+  /** The new version after a write. After a check or a get, that of the value; `null` if the key is absent. */
+  readonly version: number | null;
+  /** The result of an addition, or the value of a get. */
+  readonly value: unknown;
+  /** Whether a get lacks its value, because the commit had to be repeated and the key has changed since. */
+  readonly superseded: boolean;
+}
+
+/** A name that is not UTF-8 is a `Uint8Array` instead. */
+export interface Names {
+  /** `null` under the layout `key`. */
+  readonly collection: string | null;
+  readonly key: string;
+}
+
+export interface Read {
+  /** Stands for the content that was read. */
+  readonly context: string;
+  /** Set for a value in a consistent keyspace. */
+  readonly version: number | null;
+  /** In milliseconds since 1970; `null` for never. */
+  readonly expiresAt: number | null;
+  /** When it and its fields expire, in the form of the JSON API. */
+  readonly lifetime: Json;
+}
+
+export interface Document<T = unknown> extends Names, Read {
+  /** Plain JSON. A counter is a number, a set an array, and a flag `true`. */
+  readonly value: T;
+  readonly conflicts: Conflicts;
+}
+
+export interface Projection<T = unknown> extends Names {
+  /** The selected fields that the row has, nested as in the row. */
+  readonly fields: unknown extends T ? { readonly [name: string]: Json } : Selected<T>;
+}
+
+/** The content of a key or of a map field. Its getters throw `type_conflict` if concurrent writes have left several types. */
+export interface Content<T = unknown> {
+  /** One record of the JSON API for each type. */
+  readonly documents: readonly Json[];
+  readonly isAbsent: boolean;
+  readonly type: 'register' | 'counter' | 'set' | 'flag' | 'map' | null;
+  /** A register's value, a number, a boolean, a `Set`, or an object for a map; `null` if absent. Throws `siblings` if a register has several values. */
+  readonly value: T | null;
+  /** All concurrent values of a register. Throws `wrong_type` for other types. */
+  readonly siblings: T[];
+  readonly expiresAt: number | null;
+  /** Returns the content of a map field. */
+  at<F = unknown>(...fields: string[]): Content<F>;
+}
+
+export interface Entry<T = unknown> extends Content<T>, Read, Omit<Names, 'key'> {
+  /** `null` after a read of an absent key. */
+  readonly key: string | null;
+  /** Whether fewer replicas were asked than the keyspace requires. */
+  readonly weak: boolean;
+}
+
+export interface Written {
+  /** Replicas that have the write on disk, and how many of them are fallbacks. */
+  readonly acks: number;
+  readonly fallbacks: number;
+  /** Whether fewer acks were awaited than the keyspace requires. */
+  readonly weak: boolean;
+  /** Whether the key had 200 sessions already. If the client had to send the write several times, it may then have counted each time. */
+  readonly atLeastOnce: boolean;
+  /** The new version, in a consistent keyspace. */
+  readonly version: number | null;
+}
+
+export interface Change<T = unknown> {
+  /** After `restarted`, changes may have been missed, and all current content follows. */
+  readonly kind: 'changed' | 'deleted' | 'caught_up' | 'restarted';
+  /** Absent, except after `changed`. It names the key after `deleted`, too. */
+  readonly entry: Entry<T>;
+  /** Where `watch` can continue once the work for this event and all earlier ones is done. It can be some kilobytes long. */
+  readonly position: string;
+}
+
+export interface Page<R> {
+  /** As many as `limit` (by default 100), except at the end, or if the timeout passed while the page was filled. */
+  readonly rows: R[];
+  /** Continues the same scan or query, in any client. `null` after the last page, which can be empty. */
+  readonly cursor: string | null;
+  /** False if a scan has left out a row that is too large to be read. A query fails with `limit` then. */
+  readonly complete: boolean;
+  /** The index that a query has used, and the number of rows that it has examined. */
+  readonly index: string | null;
+  readonly examined: number;
+}
+
+export interface Index {
+  readonly name: string;
+  readonly paths: readonly string[];
+  /** The index covers this collection and those below it; `null`: the whole keyspace. */
+  readonly collection: string | null;
+  readonly across: boolean;
+  /** Whether it is built, and how much of it is, from 0 to 1. */
+  readonly ready: boolean;
+  readonly progress: number;
+}
+
+export interface CollectionSize {
+  readonly name: string;
+  readonly keysCount: number;
+  /** Of the keys and their objects on one replica. */
+  readonly bytesCount: number;
+  /** Whether a row of the keyspace was too large to be read, and is not counted. */
+  readonly weak: boolean;
+}
+
+/** The settings of `shoal keyspace create`. `ttl` and `ttlMax` are in seconds. */
+export type KeyspaceSettings = ({ conflict: 'siblings' | 'lww' | 'delete_wins' } | { consistent: true }) & {
+  n?: number; r?: number; w?: number; layout?: 'collection' | 'key'; quorum?: 'strict' | 'sloppy'; ttl?: number; ttlMax?: number;
+  noDictionary?: boolean; regions?: readonly string[]; confined?: boolean; area?: string; level?: Level;
+};
+
+export type GroupSummary = Omit<Membership, 'role'>;
+/** The user has chosen `name`, so show it only as text. The issuer has verified `email`. */
+export type Profile = Readonly<{ user: string; issuer: string; subject: string; name: string | null; email: string | null }>;
+
+/**
+ * The key with which an application's backend signs tokens for its users.
+ * `shoal signing-key create NAME --grant write:app/user` registers one and prints it. Protect it like a password.
+ *
+ * ```js
+ * const key = new SigningKey(process.env.SHOAL_SIGNING_KEY);
+ * app.get('/token', async (request, response) => response.send(await key.sign(request.user, [grant`write:app/user:${request.user}`])));
+ * ```
+ *
+ * In the page:
+ *
+ * ```js
+ * async function token({ signal }) {
+ *   const response = await fetch('/token', { signal, cache: 'no-store' });
+ *   if (response.status === 401) return null;
+ *   if (!response.ok) throw new Error(`status ${response.status}`);
+ *   return response.text();
+ * }
+ * const shoal = open({ nodes, account: user, token });
+ * ```
+ */
+export class SigningKey {
+  /** Reads a JSON Web Key (RFC 8037). Throws if the text is not one. */
+  constructor(jwk: string | object);
+
+  /**
+   * Returns a token (RFC 7519) for `user` with these grants, valid for `lifetime` seconds (default: 600). Nodes
+   * refuse a token with grants that the key does not have. `audience` is for nodes with the setting
+   * `token_audience`.
+   */
+  sign(user: string, grants: string[], options?: { lifetime?: number; audience?: string }): Promise<string>;
+}
+
+/**
+ * A template tag that puts names into a grant: grant`write:app/user:${name}`. Use it for every name that a user has
+ * chosen. Grants are percent-encoded, so in a plain template the user `%61da` would get the collection of `ada`.
+ *
+ * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also covers `ada:x`.
+ */
+export function grant(texts: TemplateStringsArray, ...names: string[]): string;
