@@ -82,6 +82,11 @@ class Request:
         """The address of the data that the request carries; empty if it has none."""
         return self.path.partition("/")[2] if self.path.startswith(("data/", "query/")) else self.first_address
 
+    @property
+    def is_without_result(self) -> bool:
+        """Whether a node responds to it with no content."""
+        return self.method in ("PUT", "DELETE") and self.path.startswith(("groups/", "users/"))
+
     def again(self) -> Request:
         """Returns the request for a new connection. If a NAT has dropped one idle connection, it has probably dropped all."""
         return replace(self, headers={**self.headers, "Connection": "close"})
@@ -348,6 +353,8 @@ class Cluster:
         response = yield Send(self.prepare(request, node, seconds))
         if isinstance(response, httpx.Response) and "Shoal-Region" in response.headers:
             self.regions.are_named = True
+        if isinstance(response, httpx.Response) and response.status_code == 204 and request.is_without_result:
+            return read({})
         if failure := Failure.of(response):
             return failure
         if self.regions.are_named is None:

@@ -16,6 +16,7 @@ from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, hold, is_r
 from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, check_after, each, encode_json
 from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
+from ._groups import Groups
 from ._pages import Pages, key_range, scanning
 from ._queries import Queries
 from ._regions import Level
@@ -30,7 +31,7 @@ UPDATE_PAUSE_SECONDS = 0.05
 CLEAR_KEYS_MAX = 500
 
 
-class Methods(Queries):
+class Methods(Queries, Groups):
     """Each method raises `ShoalError`. `r`, `w` and `level` replace the settings of the keyspace, and `expires_in` is in seconds.
 
     A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the read `after`, or else the keyspace's `ttl`.

@@ -5,6 +5,7 @@
 // - `repeat`, the effect of sending a write twice: `counts_once` or `counts_again`; and `mayBeStored` if it was sent before;
 // - `read(body, headers)`, which makes the result. A `ShoalError` that it throws is a refusal, and any other error a foreign response;
 // - `mayBeAbsent`, if `read` takes `not_found`, and `canFallBack`, if the first `unavailable` ends it;
+// - `prepare(region, send)`, which can send reads to the chosen node before each attempt;
 // - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a number of nodes to `skip`.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn from `failed` and `served`.
 // Source: docs/design/requests.md#retries.
@@ -174,6 +175,7 @@ export class Transport {
 
   async #attempt(request, node, call, state) {
     const { method, path, body, repeat, attemptMs = 0, read = (body) => body } = request;
+    await request.prepare?.(this.routes.regionOf?.(node) ?? node, (first) => this.#attempt(first, node, call, {}));
     const headers = await this.headersOf(request, call);
     let ms = Math.min(call.leftMs, Math.max(call.ms * ATTEMPT_PART, attemptMs));
     if (repeat === 'counts_again') {

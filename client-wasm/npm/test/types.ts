@@ -3,6 +3,7 @@
 import { add, addToSet, open, ShoalError, type Row, type StandardSchema, type Value } from 'shoal-client';
 import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { useShoal } from 'shoal-client/react';
+import { Client, Operation, UnknownOutcome } from 'shoal-client/server';
 
 interface Note {
   title: string;
@@ -10,6 +11,28 @@ interface Note {
 }
 
 declare const schema: StandardSchema<Note & { id: string }, Note & { id: string; done: boolean }>;
+
+interface Thread {
+  note: Note;
+  replies: Thread[];
+  votes: Record<string, number>;
+}
+
+export async function service(): Promise<void> {
+  await using shoal = new Client('http://127.0.0.1:7400', { token: async () => 'secret' });
+  const found = shoal.find<Thread>('docs/threads', { where: { 'replies.note.place.column': 1, or: [{ 'votes.ada': 1 }] }, order: 'note.title' });
+  for await (const row of found) await shoal.patch<Thread>(['docs', 'threads', row.key], { votes: { ada: Operation.counterAdd(1) } }, { after: row });
+  // @ts-expect-error no such field
+  shoal.find<Thread>('docs/threads', { where: { 'replies.note.titel': 'a' } });
+  // @ts-expect-error nor in a branch
+  shoal.find<Note>('docs/notes', { where: { or: [{ titel: 'a' }] } });
+  // @ts-expect-error nor to sort by
+  shoal.find<Note>('docs/notes', { order: 'title.length' });
+  // @ts-expect-error nor to add up
+  shoal.aggregate<Note>('docs/notes', { sum: ['column'] });
+  shoal.select('docs/any', ['a.b'], { where: { c: 1 }, order: 'd' });
+  await shoal.put('app/a/b', 1).catch((error) => error instanceof UnknownOutcome && error.write && shoal.repeat(error.write));
+}
 
 export async function example(): Promise<number> {
   const shoal = open({ nodes: ['http://127.0.0.1:7400'], account: { iss: 'a', sub: 'b' }, token: async () => 'secret' });
@@ -47,9 +70,14 @@ export async function example(): Promise<number> {
   (await cards.find({ where: either, select: 'place.tags' })).rows[0]?.fields.place?.tags?.map((tag) => tag.length);
   // @ts-expect-error selected fields are no document
   cards.insert(useShoal(cards.live({ select: ['title'] }))[0]!);
-  console.log(useShoal(cards.live({ sum: 'votes' })).sum.votes, (await list.aggregate({ where: either, min: ['a'], max: 'b' })).min.a);
+  console.log(useShoal(cards.live({ sum: 'place.column' })).sum['place.column'], (await list.aggregate({ where: either, min: ['a'], max: 'b' })).min.a);
   // @ts-expect-error aggregates have no rows
-  await cards.find({ sum: 'votes' });
+  await cards.find({ sum: 'place.column' });
+  // @ts-expect-error no such field
+  cards.live({ where: { titel: 'a' } });
+  cards.live({ where: { id: { prefix: 'a' } }, order: 'done' });
+  shoal.documents<Note>('docs/notes').live({ where: { id: 'a' }, order: 'title' });
+  shoal.documents('docs/any').live({ where: { anything: 1 }, order: 'other' });
   await versioned<Note>(shoal, 'core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
 
   const visits = list.counter('visits');

@@ -1,0 +1,246 @@
+// The client for servers. It has no replica: each call asks the nodes, by the JSON API.
+//
+// Shape: the methods, options and results are those of the Python client, in camel case. `client-py/tests/cases.json` tests both.
+// Invariant: it needs only `fetch` and WebCrypto. Source: docs/server.md. Types and their documentation: server.d.ts.
+
+import { Nodes, Versioned, acquire } from './consistent.js';
+import { ShoalError } from './errors.js';
+import { Files } from './files-remote.js';
+import { stringify } from './json.js';
+import { Query } from './query.js';
+import { only, sleep } from './server-call.js';
+import { Entry, Operation, atOf, checkAfter, defined, documentOf, encodePatch, membersOf, withDigitsOf } from './server-data.js';
+import { Keys } from './server-keys.js';
+import { Queries } from './server-queries.js';
+import { ServerRoutes } from './server-regions.js';
+import { CHANGED, Transport, transportOf } from './server-transport.js';
+import { watch } from './server-watch.js';
+import { copyOf, perform, transaction } from './transaction.js';
+
+export { Operation, ShoalError };
+export { UnknownOutcome } from './server-call.js';
+export { SigningKey, grant } from './server-tokens.js';
+
+const EXPIRY = 'expiresIn expiresAt';
+const TERMS = 'after fence w level';
+// Longest pause before `update` reads a consistent key again.
+const UPDATE_PAUSE_MS = 50;
+
+const clients = new WeakMap();
+
+export class Client extends Queries {
+  #transport;
+  #keys;
+  #nodes;
+  #closed;
+
+  constructor(nodes, options) {
+    const closed = new AbortController();
+    const transport = nodes instanceof Transport ? nodes : connect(nodes, options, closed.signal);
+    const keys = new Keys(transport);
+    super(transport, keys);
+    this.#transport = transport;
+    this.#keys = keys;
+    this.#nodes = new Nodes(transport);
+    this.#closed = closed;
+  }
+
+  static of(db) {
+    if (!clients.has(db)) clients.set(db, new Client(transportOf(db)));
+    return clients.get(db);
+  }
+
+  async close() {
+    this.#closed.abort(new ShoalError('closed', 'the client is closed'));
+  }
+
+  [Symbol.asyncDispose ?? Symbol.for('asyncDispose')]() {
+    return this.close();
+  }
+
+  async getDocument(address, options) {
+    const { r, level } = only(options, 'r level');
+    return this.#keys.read(atOf(address), this.#transport.begin(options), { parameters: { as: 'document', r, level }, convert: documentOf });
+  }
+
+  async putDocument(address, value, options) {
+    return this.#change(address, new Operation({ document: defined(value) }), only(options, `${TERMS} ${EXPIRY}`));
+  }
+
+  async patch(address, changes, options = {}) {
+    const { where } = only(options, `where ${TERMS} ${EXPIRY}`);
+    // A condition on `undefined` would be lost in JSON.
+    new Query({ where });
+    return this.#change(address, new Operation({ patch: encodePatch(changes), where: where ?? undefined }), options);
+  }
+
+  async get(address, options) {
+    const { r, level } = only(options, 'r level');
+    return this.#keys.read(atOf(address), this.#transport.begin(options), { parameters: { r, level } });
+  }
+
+  async put(address, value, options = {}) {
+    const { after } = only(options, `contentType ${TERMS} ${EXPIRY}`);
+    const [at, copy] = [atOf(address), valueOf(value)];
+    checkAfter(after);
+    return this.#keys.inTurn(at, options, async (turn) => {
+      const seen = after ?? (turn.settings.conflict === 'siblings' ? await this.#keys.readBeforeWrite(at, turn, options) : null);
+      return this.#put(at, copy, seen?.context, turn, options);
+    });
+  }
+
+  async update(address, merge, options = {}) {
+    const [at, { w, level }] = [atOf(address), only(options, 'expiresIn w level')];
+    return this.#keys.inTurn(at, options, async (turn) => {
+      const { call, settings } = turn;
+      // Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
+      const mayBeWeak = settings.conflict === 'siblings' || (!settings.consistent && w != null);
+      for (;;) {
+        const after = await (mayBeWeak ? this.#keys.readBeforeWrite(at, turn, options) : this.#keys.read(at, call, { parameters: { level } }));
+        const value = valueOf(await call.wait('`merge`', () => merge(after.siblings)));
+        const contentType = after.documents[0]?.values.findLast((one) => one.content_type)?.content_type;
+        try {
+          return await this.#put(at, value, after.context, turn, { ...options, after, contentType });
+        } catch (error) {
+          if (!CHANGED.includes(error?.code) || call.leftMs <= UPDATE_PAUSE_MS) throw error;
+        }
+        await sleep(Math.random() * UPDATE_PAUSE_MS, call.signal);
+      }
+    });
+  }
+
+  async delete(address, options) {
+    return this.#change(address, Operation.delete(), only(options, TERMS));
+  }
+
+  async apply(address, operation, options) {
+    return this.#change(address, operation, only(options, 'expiresIn w quorum level'));
+  }
+
+  async repeat(write, options) {
+    return this.#keys.repeat(write, this.#transport.begin(only(options)));
+  }
+
+  async getMany(addresses, options) {
+    const items = listOf(addresses).map(atOf).map((at) => ({ at, get: true, context: this.#keys.own.contextOf(at) }));
+    return this.#keys.batch(items, parametersOf(only(options, 'level')), this.#transport.begin(options));
+  }
+
+  async applyMany(operations, options) {
+    const items = listOf(operations).map(listOf).map(([address, operation]) => ({ ...membersOf(operation), at: atOf(address) }));
+    return this.#keys.batch(items, parametersOf(only(options, 'w level')), this.#transport.begin(options));
+  }
+
+  async create(address, value, options) {
+    return (await this.#decide(address, { put: defined(value), if_absent: true }, only(options, EXPIRY))).version;
+  }
+
+  async replace(address, version, value, options) {
+    if (version == null) throw new ShoalError('bad_request', '`replace` needs the version of a value; use `create` for an absent key');
+    return (await this.#decide(address, { put: defined(value), if_version: version }, only(options, `fence ${EXPIRY}`))).version;
+  }
+
+  async add(address, by, options = {}) {
+    const { least, most } = only(options, 'least most fence');
+    return (await this.#decide(address, { add: defined(by), least, most }, options)).value;
+  }
+
+  async next(address, count = 1, options = {}) {
+    return (await this.#decide(address, { next: count }, only(options))).value;
+  }
+
+  async commit(actions, options) {
+    const results = await perform(this.#sender(options), actions, only(options, 'idempotencyKey').idempotencyKey);
+    return results.map(({ version, record, value = new Entry(record).value, superseded = false }) => ({ version, value, superseded }));
+  }
+
+  async snapshot(addresses, options) {
+    const results = await perform(this.#sender(only(options)), listOf(addresses).map((at) => ({ at, get: true })));
+    return results.map(({ record }) => new Entry(record));
+  }
+
+  async transaction(work, options) {
+    const { ms, signal } = this.#transport.begin(only(options));
+    return transaction(this.#sender(options), (tx) => work(adapted(tx)), { seconds: ms / 1000, signal });
+  }
+
+  async lock(address, options) {
+    const { timeoutMs = Infinity, wait = timeoutMs / 1000, ...rest } = only(options, 'seconds holder wait onLost');
+    return acquire(new Versioned(this.#nodes, address), { ...rest, wait }, this.#transport.closed);
+  }
+
+  async *watch(address, options) {
+    yield* watch(this.#transport, atOf(address), only(options, 'position below initial'));
+  }
+
+  files(path) {
+    return new Files(this.#transport, path);
+  }
+
+  #sender(options) {
+    return (body) => this.#nodes.transact(body, options);
+  }
+
+  // Applies an operation after a read: with its context, or in a consistent keyspace with its version.
+  #change(address, operation, options) {
+    const [at, members, { after }] = [atOf(address), membersOf(operation), options];
+    checkAfter(after);
+    return this.#keys.inTurn(at, options, (turn) => {
+      const write = turn.settings.consistent
+        ? post(at, withDigitsOf(after, members), members.document ? keepingExpiry(options) : options, after)
+        : post(at, after ? membersOf(operation.after(after)) : members, options);
+      return this.#keys.write(write, turn);
+    });
+  }
+
+  // Replaces what the context `seen` stands for.
+  #put(at, value, seen, turn, options) {
+    const { after, contentType = 'application/octet-stream' } = options;
+    const [context = 'none', unchanged] = turn.settings.consistent ? [undefined, after] : [seen];
+    const isBytes = value instanceof Uint8Array;
+    const write = post(at, isBytes ? {} : withDigitsOf(after, { put: value, context }), keepingExpiry(options), unchanged);
+    if (isBytes) Object.assign(write, { method: 'PUT', body: value, headers: { ...write.headers, 'content-type': contentType, 'shoal-context': context } });
+    return this.#keys.write(write, turn);
+  }
+
+  #decide(address, members, options) {
+    const write = post(atOf(address), copyOf(members), options);
+    return this.#keys.inTurn(write.at, options, ({ call }) => this.#keys.decide(write, call));
+  }
+}
+
+function connect(nodes, options, closed) {
+  const { region, failover, ...rest } = only(options, 'token timeoutMs region failover level fetch', '');
+  if (![undefined, 'local', 'global', 'each'].includes(rest.level)) throw new ShoalError('config', '`level` must be local, global or each');
+  return new Transport({ ...rest, closed, check: () => closed.throwIfAborted() }, (transport) => new ServerRoutes(transport, nodes, { region, failover }));
+}
+
+// Returns the write of an operation, on the condition that the key is as the read `unchanged` has seen it.
+function post(at, members, options, unchanged) {
+  const condition = unchanged && (unchanged.version === null ? { 'if-none-match': '*' } : { 'if-match': `"${unchanged.version}"` });
+  const headers = { 'content-type': 'application/json', 'shoal-fence': options.fence, ...condition };
+  return { at, method: 'POST', parameters: parametersOf(options), headers, body: stringify(members) };
+}
+
+// Returns a transaction of consistent.js with the conventions of this client.
+function adapted(tx) {
+  const terms = (options, names) => ({ ...options, ...parametersOf(only(options, `fence ${names}`, '')) });
+  return {
+    get: async (at) => (await tx.get(at)) ?? null,
+    snapshot: async (addresses) => (await tx.snapshot(addresses)).map((value) => value ?? null),
+    put: (at, value, options) => tx.put(at, value, terms(options, EXPIRY)),
+    patch: (at, changes, options) => tx.patch(at, changes, terms(options, `where ${EXPIRY}`)),
+    add: (at, by, options) => tx.add(at, by, terms(options, 'least most')),
+    delete: (at, options) => tx.delete(at, terms(options, '')),
+  };
+}
+
+function listOf(items) {
+  if (!Array.isArray(items)) throw new ShoalError('bad_request', `expected an array, not a ${typeof items}`);
+  return items;
+}
+
+const parametersOf = ({ w, level, quorum, expiresIn, expiresAt }) => ({ w, level, quorum, expires_in: expiresIn ?? undefined, expires_at: expiresAt ?? undefined });
+const keepingExpiry = (options) => ((options.expiresIn ?? options.expiresAt) == null ? { ...options, expiresAt: options.after?.expiresAt } : options);
+// All attempts must send the value as it was at the call.
+const valueOf = (value) => (value instanceof Uint8Array ? new Uint8Array(value) : copyOf(value));

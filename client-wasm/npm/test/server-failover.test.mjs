@@ -1,0 +1,115 @@
+// Failover, deadlines and regions of the client for servers, with scripted nodes and a virtual clock.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { Client, Operation } from '../src/server.js';
+
+const NEVER = new Promise(() => {});
+const refuse = () => Promise.reject(new TypeError('fetch failed', { cause: { syscall: 'connect' } }));
+
+// The first letters of a node's name are its region. `world[name](path)` can replace its responses. `sent` has the requests with data.
+function start(t, settings, options) {
+  let now = 0;
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  t.mock.method(performance, 'now', () => now);
+  t.mock.method(Math, 'random', () => 0.2);
+  const usual = { keyspaces: { layout: 'collection', conflict: 'lww', regions: ['eu', 'us'], ...settings }, sessions: { session: 's' }, batch: [{ acks: 2 }] };
+  const world = { sent: [], hosts: () => world.sent.splice(0).map(({ host }) => host).join(' ') };
+  const fetch = async ({ host, pathname }, request) => {
+    const path = pathname.replace('/v1', '').split('/')[1];
+    if (/data|query|batch|transaction/.test(path)) world.sent.push({ host, path, ...request });
+    const body = (await world[host]?.(path)) ?? usual[path] ?? { key: 'b', acks: 2, fallbacks: 0, rows: [], complete: true };
+    const headers = new Headers({ 'shoal-region': host.slice(0, 2), 'shoal-context': 'written' });
+    return body instanceof Response ? body : { ok: !body.code, headers, text: () => JSON.stringify(body) };
+  };
+  world.shoal = new Client('http://eu1,http://eu2,http://us1', { fetch, ...options });
+  world.pass = (ms) => ((now += ms), t.mock.timers.tick(ms));
+  world.run = async (promise) => {
+    let isOver = false;
+    Promise.allSettled([promise]).then(() => (isOver = true));
+    while ((await new Promise(setImmediate), !isOver)) world.pass(500);
+    return promise;
+  };
+  return world;
+}
+
+test('a write leaves a silent region with its number, and the client returns after a healthy minute', async (t) => {
+  const world = start(t);
+  world.eu1 = world.eu2 = (path) => (path === 'data' ? NEVER : undefined);
+  await world.run(world.shoal.put('k/a/b', 1));
+  assert.deepEqual(world.sent.map(({ headers }) => headers['shoal-session']), ['s:1', 's:1', 's:1']);
+
+  world.eu1 = world.eu2 = undefined;
+  await world.shoal.get('k/a/b');
+  world.pass(61_000);
+  await world.shoal.get('k/a/b');
+  assert.equal(world.sent.at(-1).headers['shoal-context'], 'written');
+  assert.equal(world.hosts(), 'eu1 eu2 us1 us1 eu1');
+});
+
+test('a query in another region first fetches the own writes, and fails once without them', async (t) => {
+  const world = start(t);
+  for (const at of ['k/a:1/b', 'k/a2/b']) await world.shoal.put(at, 1);
+  Object.assign(world, { eu1: refuse, eu2: refuse, us1: (path) => (path === 'batch' ? [{ code: 'stale' }] : undefined) });
+  await assert.rejects(world.shoal.findPage('k/a', { below: true }), { code: 'stale' });
+  assert.deepEqual(JSON.parse(world.sent.at(-1).body), [{ at: 'k/a%3A1/b', get: true, context: 'written' }]);
+  await world.shoal.findPage('k/a', { below: true });
+});
+
+for (const [name, ...given] of [['of a confined keyspace', { confined: true, regions: ['us'] }], ['without failover', {}, { region: 'us', failover: false }]]) {
+  test(`data ${name} stays in its region, and is unknown only if it was sent`, async (t) => {
+    const world = start(t, ...given);
+    await world.shoal.put('k/a/b', 1);
+    world.us1 = refuse;
+    await assert.rejects(world.run(world.shoal.put('k/a/b', 2)), { code: 'offline' });
+    world.us1 = () => NEVER;
+    await assert.rejects(world.run(world.shoal.get('k/a/b')), { code: 'timeout' });
+    await assert.rejects(world.run(world.shoal.put('k/a/b', 3)), { code: 'unknown' });
+    assert.doesNotMatch(world.hosts(), /eu/);
+  });
+}
+
+test('a batch avoids a silent node, and is not repeated once it may be stored', async (t) => {
+  const world = start(t);
+  await world.shoal.get('k/a/b');
+  Object.assign(world, { sent: [], eu1: () => NEVER, eu2: (path) => (path === 'batch' ? new Response('Bad Gateway', { status: 502 }) : undefined) });
+  await assert.rejects(world.run(world.shoal.applyMany([['k/a/b', Operation.counterAdd(1)]])), { code: 'unknown', write: null });
+  assert.equal(world.hosts(), 'eu2');
+});
+
+test('a watch leaves a silent node after its last whole event, and fails when no node serves it', async (t) => {
+  const world = start(t);
+  await world.shoal.get('k/a/b');
+  const stream = (text) => () => {
+    const start = (queue) => new TextEncoder().encode(text).map((byte) => queue.enqueue(Uint8Array.of(byte)));
+    return new Response(new ReadableStream({ start }), { headers: { 'content-type': 'text/event-stream' } });
+  };
+  world.eu1 = stream('event: changed\ndata: {"key":"é"}\n\nid: 1\n\nid: 2\nevent: changed\n');
+  world.eu2 = stream(':\n\nid: 3\nevent: deleted\ndata: {"key":"b"}\n\n');
+  const changes = world.shoal.watch('k');
+  assert.equal((await changes.next()).value.entry.key, 'é');
+  assert.equal((await world.run(changes.next())).value.position, '3');
+  assert.equal(world.sent.at(-1).headers['last-event-id'], '1');
+
+  world.eu1 = world.eu2 = world.us1 = refuse;
+  await assert.rejects(world.run(changes.next()), { code: 'offline' });
+});
+
+test('a transaction has the conventions of its client', async (t) => {
+  const world = start(t);
+  world.eu1 = (path) => (path === 'transaction' ? { results: [{ version: null }] } : undefined);
+  await world.shoal.transaction(async (tx) => tx.put('k/a/b', await tx.get('k/a/b'), { expiresIn: 5 }));
+  assert.deepEqual(JSON.parse(world.sent[1].body).actions, [{ at: 'k/a/b', put: null, expires_in: 5, if_absent: true }]);
+  assert.deepEqual(await world.shoal.commit([{ at: 'k/a/b', get: true }]), [{ version: null, value: null, superseded: false }]);
+  assert.ok((await world.shoal.snapshot(['k/a/b']))[0].isAbsent);
+});
+
+test('a mistake that JSON would hide is refused before anything is sent', async (t) => {
+  const { shoal, sent } = start(t);
+  await assert.rejects(shoal.put('k/a/b', 1, { expires_in: 5 }), { code: 'config' });
+  await assert.rejects(shoal.putDocument('k/a/b', { at: new Date() }), { code: 'value' });
+  await assert.rejects(shoal.count('k/a', { where: { owner: undefined } }), { code: 'bad_query' });
+  await assert.rejects(shoal.replace('k/a/b', undefined, 1), { code: 'bad_request' });
+  assert.throws(() => new Client(undefined), { code: 'config' });
+  assert.deepEqual(sent, []);
+});
