@@ -59,10 +59,11 @@ export class ServerRoutes {
     this.#demote(node);
     if (code !== 'wrong_region') return;
 
-    // A keyspace has moved. Further attempts follow it, and the next call fetches its settings.
+    // A keyspace has moved. The next call fetches its settings. Further attempts follow it, unless they carry the data of another one.
     const { settings } = this.#transport;
     this.#areNamed = true;
-    for (const name of keyspaces) settings.set(name, { ...settings.get(name), regions: problem.regions, confined: true, until: 0 });
+    const moved = keyspaces.length === 1 && { regions: problem.regions, confined: true };
+    for (const name of keyspaces) settings.set(name, { ...settings.get(name), ...moved, until: 0 });
   }
 
   served(node, failed) {

@@ -31,7 +31,7 @@ export async function service(): Promise<void> {
   // @ts-expect-error nor to add up
   shoal.aggregate<Note>('docs/notes', { sum: ['column'] });
   shoal.select('docs/any', ['a.b'], { where: { c: 1 }, order: 'd' });
-  await shoal.put('app/a/b', 1).catch((error) => error instanceof UnknownOutcome && error.write && shoal.repeat(error.write));
+  await shoal.put('app/a/b', 1).catch((error) => (error instanceof UnknownOutcome && error.write ? shoal.repeat(error.write) : null));
 }
 
 export async function example(): Promise<number> {
@@ -76,7 +76,7 @@ export async function example(): Promise<number> {
   // @ts-expect-error no such field
   cards.live({ where: { titel: 'a' } });
   cards.live({ where: { id: { prefix: 'a' } }, order: 'done' });
-  shoal.documents<Note>('docs/notes').live({ where: { id: 'a' }, order: 'title' });
+  shoal.documents<Note & { id: string }>('docs/notes').live({ where: { id: 'a' }, order: 'title' });
   shoal.documents('docs/any').live({ where: { anything: 1 }, order: 'other' });
   await versioned<Note>(shoal, 'core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
 
