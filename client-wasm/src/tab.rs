@@ -255,7 +255,10 @@ impl Tab {
                     self.handle(now, Input::Deferred(request), out);
                     return self.hang_up(now, Some(error), out);
                 }
-                Heard::Response { request, response: Err(error @ RequestError::Forbidden { .. }) } => {
+                Heard::Response {
+                    request,
+                    response: Err(error @ (RequestError::Forbidden { .. } | RequestError::Restricted { .. })),
+                } => {
                     self.queries_count += 1;
                     self.refusals.push((self.queries_count, request, error));
                     out.push(Action::CheckToken(self.queries_count));

@@ -2,11 +2,11 @@
 //!
 //! Shape: a *grant* is a right to a part of the data, as text for example `write:app/user:ada`. A
 //! *credential* has a name, a proof and its grants. The proof of a token is its hash. A signing key signs
-//! tokens for users, which can have at most the grants of the key. Each of the rights `read`, `delete`,
-//! `write` and `admin` includes the ones before it.
+//! tokens for users, which can have at most the grants of the key.
 //! Source: docs/design/security.md#access.
 //! Invariant: nothing here is secret; the text of a token is known only to its owner.
 
+mod restriction;
 mod rights;
 
 use std::fmt;
@@ -17,6 +17,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::restriction::is_default_expiry;
+pub use self::restriction::{Permission, Restriction, WriteRefusal};
 pub use self::rights::{Action, CallerInfo, GroupStanding, Rights, Verdict};
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use crate::error::RequestError;
@@ -24,13 +26,15 @@ use crate::id::{CredentialId, Tenant};
 use crate::policy::{ANONYMOUS_TENANT, ISSUER_TENANT_PREFIX};
 use crate::time::WallTime;
 
-/// What a client may do. Each right includes the ones before it.
+/// What a client may do. The order only serves to sort; `includes` compares rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// Read data.
     Read,
     /// Delete whole keys.
     Delete,
+    /// Write keys that are absent.
+    Create,
     /// Write data.
     Write,
     /// Change and drop keyspaces. On `*`, also create them and administer the cluster.
@@ -38,10 +42,31 @@ pub enum Right {
 }
 
 impl Right {
+    /// Returns whether this right allows all that `other` does. Neither of `Create` and `Delete` includes the other.
+    #[must_use]
+    pub fn includes(self, other: Self) -> bool {
+        match self {
+            Self::Read | Self::Delete | Self::Create => other == self || other == Self::Read,
+            Self::Write => other != Self::Admin,
+            Self::Admin => true,
+        }
+    }
+
+    /// Returns whether this is one of the two rights that take `keys=` and `fields=`.
+    pub(crate) const fn is_writing(self) -> bool {
+        matches!(self, Self::Create | Self::Write)
+    }
+
+    /// Returns the right that a grant gives by address alone. With `fields=`, it neither writes nor deletes at will.
+    pub(crate) const fn limited_by(self, has_fields: bool) -> Self {
+        if has_fields { Self::Create } else { self }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Delete => "delete",
+            Self::Create => "create",
             Self::Write => "write",
             Self::Admin => "admin",
         }
@@ -54,8 +79,8 @@ impl Right {
 /// addresses; the keyspace `*` means all keyspaces. A grant for a collection includes other collections with
 /// the same first segments: `user:ada` includes `user:ada:lists` and `user:ada/lists`, but not `user:adam`.
 ///
-/// A `write` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and none below a collection
-/// that it names. It still reads all.
+/// A `write` or `create` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and none below a collection
+/// that it names. It still reads all. In a policy, ` fields=NAME` can follow (docs/write-rules.md).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
@@ -63,6 +88,7 @@ pub struct Grant {
     pub(crate) keyspace: Option<KeyspaceName>,
     pub(crate) collection: Option<Bytes>,
     pub(crate) keys: Option<Bytes>,
+    pub(crate) fields: Option<String>,
     /// Whether it writes nothing below its collection. Only the grants of roles do so, which are never sent.
     pub(crate) is_exact: bool,
 }
@@ -70,8 +96,8 @@ pub struct Grant {
 /// The text is not a valid grant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid grant `{text}`: expected read, delete, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
-     ` keys=PREFIX` can follow a write to a keyspace or a collection"
+    "invalid grant `{text}`: expected read, create, delete, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
+     ` keys=PREFIX` can follow write or create on a keyspace or a collection"
 )]
 pub struct GrantError {
     text: String,
@@ -81,7 +107,19 @@ impl Grant {
     /// Returns a right to everything.
     #[must_use]
     pub const fn everywhere(right: Right) -> Self {
-        Self { right, keyspace: None, collection: None, keys: None, is_exact: false }
+        Self { right, keyspace: None, collection: None, keys: None, fields: None, is_exact: false }
+    }
+
+    /// Returns the right, as the text of the grant names it.
+    #[must_use]
+    pub const fn right(&self) -> Right {
+        self.right
+    }
+
+    /// Returns the name of the policy's field set that limits the writes.
+    #[must_use]
+    pub fn fields(&self) -> Option<&str> {
+        self.fields.as_deref()
     }
 
     /// Returns the keyspace; `None` stands for all keyspaces.
@@ -90,10 +128,15 @@ impl Grant {
         self.keyspace.as_ref()
     }
 
-    /// Returns whether this grant allows everything that `other` allows.
+    /// Returns whether this grant allows everything that `other` allows. Grants with `fields=` are not comparable.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        let Some(keyspace) = &other.keyspace else { return self.keyspace.is_none() && other.right <= self.right };
+        if self.fields.is_some() || other.fields.is_some() {
+            return false;
+        }
+        let Some(keyspace) = &other.keyspace else {
+            return self.keyspace.is_none() && self.right.includes(other.right);
+        };
         self.allows(Action { right: other.right, keyspace, collection: other.collection.as_deref(), key: other.keys() })
     }
 
@@ -107,9 +150,9 @@ impl Grant {
     #[must_use]
     pub fn allows(&self, Action { right, keyspace, collection, key }: Action<'_>) -> bool {
         let owned = self.keys().filter(|_| right != Right::Read);
-        let is_exact = owned.is_some() || (self.is_exact && right == Right::Write);
+        let is_exact = owned.is_some() || (self.is_exact && right.is_writing());
         let reaches = |whole: &[u8], part: &[u8]| if is_exact { whole == part } else { is_within(whole, part) };
-        right <= self.right
+        self.right.limited_by(self.fields.is_some()).includes(right)
             && self.keyspace.as_ref().is_none_or(|name| name == keyspace)
             && self.collection.as_ref().is_none_or(|whole| collection.is_some_and(|part| reaches(whole, part)))
             && owned.is_none_or(|prefix| key.is_some_and(|key| key.starts_with(prefix)))
@@ -121,29 +164,38 @@ pub(crate) fn is_within(whole: &[u8], part: &[u8]) -> bool {
     part.strip_prefix(whole).is_some_and(|rest| matches!(rest.first(), None | Some(b':' | b'/')))
 }
 
+/// Splits the text of a grant into what precedes an option, and the value of that option.
+pub(crate) fn split_option<'a>(text: &'a str, mark: &str) -> (&'a str, Option<&'a str>) {
+    text.split_once(mark).map_or((text, None), |(rest, value)| (rest, Some(value)))
+}
+
 impl FromStr for Grant {
     type Err = GrantError;
 
     fn from_str(text: &str) -> Result<Self, GrantError> {
         let wrong = || GrantError { text: text.into() };
         let (right, part) = text.split_once(':').ok_or_else(wrong)?;
-        let rights = [Right::Read, Right::Delete, Right::Write, Right::Admin];
+        let rights = [Right::Read, Right::Delete, Right::Create, Right::Write, Right::Admin];
         let right = rights.into_iter().find(|known| known.name() == right).ok_or_else(wrong)?;
-        let (part, keys) = part.split_once(KEYS_MARK).map_or((part, None), |(part, keys)| (part, Some(keys)));
+        let (part, fields) = split_option(part, FIELDS_MARK);
+        if fields.is_some_and(|name| !right.is_writing() || KeyspaceName::new(name).is_err()) {
+            return Err(wrong());
+        }
+        let (part, keys) = split_option(part, KEYS_MARK);
         let keys = keys.map(|encoded| Bytes::from(decode_part(encoded)));
-        if keys.as_ref().is_some_and(|prefix| right != Right::Write || !(1..=KEY_BYTES_MAX).contains(&prefix.len())) {
+        if keys.as_ref().is_some_and(|prefix| !right.is_writing() || !(1..=KEY_BYTES_MAX).contains(&prefix.len())) {
             return Err(wrong());
         }
         let (keyspace, collection) = part.split_once('/').map_or((part, None), |(name, rest)| (name, Some(rest)));
         let collection = collection.map(|encoded| Bytes::from(decode_part(encoded)));
-        if keyspace == "*" && collection.is_none() && keys.is_none() {
+        if keyspace == "*" && collection.is_none() && keys.is_none() && fields.is_none() {
             return Ok(Self::everywhere(right));
         }
         if collection.as_ref().is_some_and(|name| !(1..=COLLECTION_BYTES_MAX).contains(&name.len())) {
             return Err(wrong());
         }
         let keyspace = Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?);
-        Ok(Self { right, keyspace, collection, keys, is_exact: false })
+        Ok(Self { right, keyspace, collection, keys, fields: fields.map(String::from), is_exact: false })
     }
 }
 
@@ -166,7 +218,8 @@ impl fmt::Display for Grant {
         write!(f, "{}:{}", self.right.name(), self.keyspace.as_ref().map_or("*", KeyspaceName::as_str))?;
         // `/` separates the parts of an address, but not of a grant, so it does not need to be encoded.
         self.collection.as_ref().map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))?;
-        self.keys().map_or(Ok(()), |prefix| write!(f, "{KEYS_MARK}{}", encode_part(prefix)))
+        self.keys().map_or(Ok(()), |prefix| write!(f, "{KEYS_MARK}{}", encode_part(prefix)))?;
+        self.fields().map_or(Ok(()), |name| write!(f, "{FIELDS_MARK}{name}"))
     }
 }
 
@@ -270,6 +323,9 @@ impl Credential {
         if self.name.is_empty() || self.grants.is_empty() {
             return Err(RequestError::BadRequest { reason: "a credential needs a name and a grant".into() });
         }
+        if self.grants.iter().any(|grant| grant.fields.is_some()) {
+            return Err(RequestError::BadRequest { reason: "only the grants of a policy can have `fields=`".into() });
+        }
         if self.name.contains(is_formatting) {
             return Err(RequestError::BadRequest {
                 reason: "the name of a credential must not contain control characters".into(),
@@ -328,6 +384,8 @@ pub const BUILT_IN_TENANTS: [(Tenant, &str); 2] =
     [(Tenant::OPERATOR, "(operator)"), (Tenant::BACKGROUND, "(background)")];
 /// Precedes the prefix of keys in the text of a grant.
 pub(crate) const KEYS_MARK: &str = " keys=";
+/// Precedes the name of a field set.
+pub(crate) const FIELDS_MARK: &str = " fields=";
 /// Prefix of all tokens, so that people and secret scanners recognize them.
 pub const TOKEN_PREFIX: &str = "shoal_";
 /// Longest name of a credential in bytes.
@@ -348,6 +406,13 @@ mod tests {
         let cases = [
             ("admin:*", "read:app/a", true),
             ("read:*", "write:app", false),
+            ("write:*", "create:app/c keys=a", true),
+            ("create:app", "read:app/c", true),
+            ("create:*", "delete:*", false),
+            ("create:app", "delete:app", false),
+            ("create:app", "write:app", false),
+            ("delete:app", "create:app", false),
+            ("write:app", "write:app fields=f", false),
             ("write:app", "read:app/user:ada", true),
             ("write:app", "write:*", false),
             ("write:app", "write:apple", false),
@@ -375,10 +440,24 @@ mod tests {
 
     #[test]
     fn a_grant_can_be_written_and_read() {
-        for text in ["admin:*", "read:app", "write:app/user:ada/lists", "write:app/%FF%20", "write:app keys=a%20:"] {
+        for text in [
+            "admin:*",
+            "read:app",
+            "write:app/user:ada/lists",
+            "write:app/%FF%20",
+            "write:app keys=a%20:",
+            "create:app keys=a fields=f",
+        ] {
             assert_eq!(grant(text).to_string(), text);
         }
-        for text in ["read:app keys=a", "admin:app keys=a", "write:* keys=a", "write:app/c keys="] {
+        for text in [
+            "read:app keys=a",
+            "admin:app keys=a",
+            "write:* keys=a",
+            "write:app/c keys=",
+            "write:* fields=f",
+            "read:app fields=f",
+        ] {
             assert!(text.parse::<Grant>().is_err(), "{text}");
         }
         for text in ["", "read", "read:", "own:app", "read:App", "read:*/a", "read:app/", " read:app"] {

@@ -119,6 +119,12 @@ pub enum RequestError {
         /// The missing grant, as text of `access::Grant`. With `keys=`, the key lacks that prefix. Browsers only display it.
         grant: String,
     },
+    /// The client may write the key, but not in this way (docs/write-rules.md). Nothing changed.
+    #[error("forbidden: {reason}")]
+    Restricted {
+        /// The rule that the write breaks.
+        reason: String,
+    },
     /// No credential has this id. Nothing changed.
     #[error("unknown credential {id}")]
     UnknownCredential {
@@ -396,7 +402,7 @@ impl RequestError {
             Self::SessionExpired => "session_expired",
             Self::ForeignSession => "foreign_session",
             Self::Unauthenticated { .. } => "unauthenticated",
-            Self::Forbidden { .. } => "forbidden",
+            Self::Forbidden { .. } | Self::Restricted { .. } => "forbidden",
             Self::UnknownCredential { .. } => "unknown_credential",
             Self::TooFewNodes { .. } => "too_few_nodes",
             Self::Unknown { .. } => "unknown",

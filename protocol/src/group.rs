@@ -2,6 +2,7 @@
 //!
 //! Shape: a client sends a `GroupRequest` to any node. The node adds the caller's identity, and proposes a `RowChange` for a
 //! key of the keyspace `access`. `row` has what these keys store.
+//! An *operator* is any caller with `write:access`, such as a service; for `Show`, `read:access` suffices.
 //! Source: docs/design/login.md#groups.
 //! Invariant: every request may be sent again after an unknown outcome.
 
@@ -20,7 +21,7 @@ use crate::policy::{GroupId, UserId};
 /// A request about groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupRequest {
-    /// Create a group, with the caller as its admin. Response: `Joined`.
+    /// Create a group, with the caller as its admin. That of an operator has no members. Response: `Joined`.
     Create {
         /// A kind of the policy.
         kind: String,
@@ -63,7 +64,7 @@ pub enum GroupChange {
     Accept(InvitationSecret),
     /// End an invitation.
     Withdraw(InvitationId),
-    /// Change the role of a member.
+    /// Change the role of a member. An operator also adds a user in this way.
     SetRole {
         /// The member.
         user: UserId,
@@ -86,7 +87,7 @@ pub enum GroupChange {
 pub enum GroupResponse {
     /// The change is durable.
     Changed,
-    /// The caller is a member.
+    /// The caller is a member, or an operator that has created the group.
     Joined(Membership),
     /// A group.
     Shown {
@@ -106,8 +107,8 @@ pub struct Membership {
     pub id: GroupId,
     /// Its kind.
     pub kind: String,
-    /// The caller's role.
-    pub role: String,
+    /// The caller's role; `None` for an operator that has created the group.
+    pub role: Option<String>,
     /// Whether the group is published.
     pub is_public: bool,
 }
@@ -142,7 +143,7 @@ pub enum GroupRefusal {
     /// Make another member an admin first, or delete the group.
     #[error("a group must keep one admin; make another member an admin first")]
     LastAdmin,
-    /// Only an invitation adds a member.
+    /// Only an invitation or an operator adds a member.
     #[error("the user is not a member of the group")]
     UnknownMember,
     /// Remove a member first.
@@ -200,6 +201,12 @@ impl Nonce {
     #[must_use]
     pub fn group_id(self, kind: &str, creator: UserId) -> GroupId {
         GroupId(hash("shoal group id", &[&self.0[..], &creator.0[..], kind.as_bytes()].concat()))
+    }
+
+    /// Returns the id of the group that any operator creates with this nonce.
+    #[must_use]
+    pub fn service_group_id(self, kind: &str) -> GroupId {
+        GroupId(hash("shoal service group id", &[&self.0[..], kind.as_bytes()].concat()))
     }
 }
 

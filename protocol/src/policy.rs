@@ -5,8 +5,9 @@
 //! included roles are resolved. `access::Rights` applies it to one caller. Messages and the cluster metadata carry the
 //! file as JSON text, so decoding them validates nothing.
 //! Source: docs/design/login.md.
-//! Invariants: rights depend on addresses, never on values. A collection belongs to at most one group.
+//! Invariants: rights depend on addresses and on the write itself, never on stored values. A collection belongs to at most one group.
 
+mod fields;
 mod file;
 mod identity;
 mod template;
@@ -16,8 +17,11 @@ mod validation;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::fields::FieldSet;
+pub(crate) use self::fields::{FieldEntry, FieldRule, measure};
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
 pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
 pub(crate) use self::template::{Bindings, Template};
@@ -34,6 +38,7 @@ pub struct Policy {
     issuers: BTreeMap<String, Vec<Template>>,
     /// By kind and role, with the grants of included roles.
     roles: BTreeMap<String, BTreeMap<String, Vec<Template>>>,
+    field_sets: BTreeMap<String, Arc<FieldSet>>,
     keyspaces: BTreeSet<KeyspaceName>,
     limits: BTreeMap<String, TenantLimits>,
 }
@@ -143,6 +148,10 @@ impl Policy {
         let templates = self.roles.get(kind).into_iter().flat_map(BTreeMap::values).flatten();
         let distinct: BTreeSet<_> = templates.map(|one| (one.keyspace.clone(), one.prefix(group))).collect();
         distinct.into_iter().collect()
+    }
+
+    pub(crate) fn field_set(&self, name: &str) -> Option<&Arc<FieldSet>> {
+        self.field_sets.get(name)
     }
 
     pub(crate) fn anonymous_grants(&self) -> impl Iterator<Item = Grant> {

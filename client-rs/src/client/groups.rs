@@ -8,7 +8,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{
     Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret, Membership, Memberships, Nonce,
 };
-use shoal_protocol::policy::GroupId;
+use shoal_protocol::policy::{GroupId, UserId};
 
 use super::Client;
 use super::operate::not_a;
@@ -16,7 +16,8 @@ use crate::error::Error;
 use crate::retry::Repeat;
 
 impl Client {
-    /// Creates a group of a kind in the policy. The caller must be a user, and becomes its admin.
+    /// Creates a group of a kind in the policy. A user becomes its admin. The group of a service, which needs `write:access`,
+    /// has no members.
     ///
     /// # Errors
     /// `forbidden` or `limit`, by the policy's `create`. After `unknown`, see `my_groups`.
@@ -52,6 +53,14 @@ impl Client {
         let (secret, role, email) = (InvitationSecret(random()?), role.into(), email.map(String::from));
         let invite = GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s: INVITATION_S_MAX };
         self.change_group(group, invite).await.map(|()| secret)
+    }
+
+    /// Adds a user without an invitation, or changes the role of a member. Adding needs the grant `write:access`.
+    ///
+    /// # Errors
+    /// As for `change_group`. The admin of a group gets `unknown_member`, and must invite the user.
+    pub async fn add_member(&self, group: GroupId, user: UserId, role: &str) -> Result<(), Error> {
+        self.change_group(group, GroupChange::SetRole { user, role: role.into() }).await
     }
 
     /// Changes a group. New rights apply at once; old ones end within the policy's `revoke_within`.

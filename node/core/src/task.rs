@@ -21,6 +21,7 @@ pub(crate) mod settling;
 mod shared_poll;
 pub(crate) mod transaction;
 
+use shoal_protocol::access::Permission;
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::error::RequestError;
 
@@ -121,13 +122,13 @@ impl Task {
 }
 
 impl Execution {
-    /// Checks a permitted request. `refusal_of_parts` is set if its client may only delete whole keys.
+    /// Checks a request that has passed `validate::permit`.
     #[inline]
     pub(crate) fn of(
         cluster: ClusterView<'_>,
         client: &Call<()>,
         request: DataRequest,
-        refusal_of_parts: Option<RequestError>,
+        permission: Permission,
     ) -> Result<Self, RequestError> {
         // The requests of these two tasks are checked against the client's rights again.
         if let DataRequest::Numbered { operate, number } = request {
@@ -138,10 +139,10 @@ impl Execution {
 
         let op = Op::new(cluster, client.session, &client.rights, request)?;
         let Op::Write(mut write) = op else { return Ok(Self::Op(op)) };
-        if let Some(refusal) = refusal_of_parts {
-            write.demand_whole_key(cluster, client.session, refusal);
+        if let Permission::Restricted(restrictions) = permission {
+            write.restrict(cluster, client.session, restrictions)?;
         }
-        Ok(match write.read_of_whole_key().or_else(|| write.read_before(cluster)) {
+        Ok(match write.read_for_trial().or_else(|| write.read_before(cluster)) {
             Some(get) => Self::Task(Task::ReadThenWrite(Box::new(ReadThenWrite::new(cluster, get, write)))),
             None => Self::Op(Op::Write(write)),
         })

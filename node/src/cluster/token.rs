@@ -60,7 +60,7 @@ pub(crate) enum KeyCommand {
 pub(crate) struct Named {
     /// The user or program that it is for. A session can continue with another token of the same name.
     name: String,
-    /// A right that it gives: read, delete, write or admin, then `:KEYSPACE`, `:KEYSPACE/COLLECTION` or `:*`. Can be
+    /// A right that it gives: read, create, delete, write or admin, then `:KEYSPACE`, `:KEYSPACE/COLLECTION` or `:*`. Can be
     /// repeated.
     #[arg(long = "grant", value_name = "RIGHT:WHERE", required = true)]
     grants: Vec<Grant>,

@@ -1,4 +1,4 @@
-//! `shoal group`: lists, shows and changes groups, and purges the data of deleted ones.
+//! `shoal group`: creates, lists, shows and changes groups, and purges the data of deleted ones.
 //!
 //! Source: docs/login.md#groups. Invariant: `purge` deletes nothing of a group that is not deleted, and keeps its row.
 
@@ -16,6 +16,11 @@ use crate::terminal::output::{Output, confirms, note, plural};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
+    /// Create a group without members, and print its id.
+    Create {
+        /// A kind of the policy.
+        kind: String,
+    },
     /// List all groups, also the deleted ones.
     List {
         /// Only the groups of this user.
@@ -41,16 +46,17 @@ pub(crate) enum Command {
         /// The id of the invitation, as `show` prints it.
         invitation: InvitationId,
     },
-    /// Change the role of a member.
-    SetRole {
+    /// Add a user, or change the role of a member.
+    #[command(visible_alias = "set-role")]
+    Add {
         /// The id of the group.
         group: GroupId,
-        /// The id of the member.
+        /// The id of the user.
         user: UserId,
         /// The new role.
         role: String,
     },
-    /// Remove a member, and end the invitations without an address. One admin must stay.
+    /// Remove a member, and end the invitations without an address.
     Remove {
         /// The id of the group.
         group: GroupId,
@@ -97,12 +103,16 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::List { user } => return list(&client, user, out).await,
         Command::Show(ChosenGroup { group }) => return show(group, &client.show_group(group).await?, out),
         Command::Purge(chosen) => return purge(&client, &chosen, out).await,
+        Command::Create { kind } => {
+            let created = client.create_group(&kind).await?;
+            return if out.is_json() { out.document(&group::membership(&created)) } else { out.line(created.id) };
+        }
         Command::Invite { group, role, email } => {
             let secret = client.invite(group, &role, email.as_deref()).await?;
             return if out.is_json() { out.document(&group::invited(group, secret)) } else { out.line(secret) };
         }
         Command::Withdraw { group, invitation } => (group, GroupChange::Withdraw(invitation)),
-        Command::SetRole { group, user, role } => (group, GroupChange::SetRole { user, role }),
+        Command::Add { group, user, role } => (group, GroupChange::SetRole { user, role }),
         Command::Remove { group, user } => (group, GroupChange::Remove(user)),
         Command::Publish(ChosenGroup { group }) => (group, GroupChange::Publish(true)),
         Command::Unpublish(ChosenGroup { group }) => (group, GroupChange::Publish(false)),

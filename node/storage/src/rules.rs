@@ -139,6 +139,10 @@ pub enum Rule {
     InvitationsEndWithAdmins,
     /// The removal of a member ends the invitations that demand no address.
     RemovalsEndLinks,
+    /// The right `create` changes no key that exists.
+    CreatesNeedAbsentKeys,
+    /// A write under `fields=` removes no field that is not listed.
+    UnlistedFieldsStay,
     /// An invitation admits one user, once.
     InvitationsAreUsedUp,
     /// An invitation admits no user after its end.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Grant, Right};
+use super::{Grant, Permission, Restriction, Right};
 use crate::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
 use crate::client::{DataRequest, Subject};
 use crate::error::RequestError;
@@ -38,7 +38,7 @@ pub struct CallerInfo {
 /// What a caller wants to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Action<'a> {
-    /// The right that it needs.
+    /// The right that it needs. `Write` stands for every write, and `Create` is also allowed by grants with `fields=`.
     pub right: Right,
     /// The keyspace.
     pub keyspace: &'a KeyspaceName,
@@ -144,8 +144,37 @@ impl Rights {
     #[must_use]
     pub fn as_delete<'a>(&self, request: &DataRequest, refused: Action<'a>) -> Option<Action<'a>> {
         let delete = Action { right: Right::Delete, ..refused };
-        let is_possible = refused.right == Right::Write && self.decide(delete) != Verdict::Forbidden;
+        let is_possible = refused.right.is_writing() && self.decide(delete) != Verdict::Forbidden;
         (is_possible && request.is_delete()).then_some(delete)
+    }
+
+    /// Returns how far the grants allow a request, whose `Action::of` is given.
+    #[must_use]
+    pub fn permission(&self, request: &DataRequest, action: Action<'_>) -> Permission {
+        if self.any(|grant| grant.allows(action)) {
+            return Permission::Unrestricted;
+        } else if action.right != Right::Write {
+            return Permission::Restricted(Vec::new());
+        }
+
+        let writes = self.writing_grants(action).into_iter().filter_map(|grant| {
+            let Some(name) = grant.fields() else { return Some(Restriction::Create(None)) };
+            let fields = Arc::clone(self.policy()?.field_set(name)?);
+            Some(if grant.right == Right::Write {
+                Restriction::Fields(fields)
+            } else {
+                Restriction::Create(Some(fields))
+            })
+        });
+        let delete = self.as_delete(request, action).filter(|delete| self.any(|grant| grant.allows(*delete)));
+        Permission::Restricted(delete.map(|_| Restriction::Delete).into_iter().chain(writes).collect())
+    }
+
+    /// Returns the grants that write or create the key of an action. Those of roles need `with_groups` first.
+    #[must_use]
+    pub fn writing_grants(&self, action: Action<'_>) -> Vec<Grant> {
+        let Some(own) = &self.0 else { return vec![Grant::everywhere(Right::Admin)] };
+        own.grants.iter().filter(|grant| grant.allows(Action { right: Right::Create, ..action })).cloned().collect()
     }
 
     /// Checks that a user of an issuer writes only under names that pages can show and delete.
@@ -170,6 +199,12 @@ impl Rights {
         if self.any(|grant| grant.allows(action)) {
             return Verdict::Allowed;
         }
+        self.decide_by_roles(action)
+    }
+
+    /// Returns the group in which a role would allow an action, or else `Forbidden`, whatever the caller's own grants allow.
+    #[must_use]
+    pub fn decide_by_roles(&self, action: Action<'_>) -> Verdict<'_> {
         let user = self.user().map(|user| user.id);
         let mut templates = self.policy().into_iter().flat_map(|policy| policy.group_templates(user.is_some()));
         let found = templates.find_map(|template| template.group_allowing(action, user));
@@ -222,6 +257,7 @@ impl Rights {
             keyspace: Some(keyspace.clone()),
             collection,
             keys: self.missed_prefix(action),
+            fields: None,
             is_exact: false,
         };
         RequestError::Forbidden { grant: grant.to_string() }
@@ -229,7 +265,8 @@ impl Rights {
 
     /// Returns the `keys=` that a written key lacks. It follows from the grants and the policy, so it reveals nothing of a group.
     fn missed_prefix(&self, action: Action<'_>) -> Option<Bytes> {
-        if action.right != Right::Write || action.key.is_none() || self.decide(action) != Verdict::Forbidden {
+        let create = Action { right: Right::Create, ..action };
+        if !action.right.is_writing() || action.key.is_none() || self.decide(create) != Verdict::Forbidden {
             return None;
         }
         let (read, user) = (Action { right: Right::Read, ..action }, self.user().map(|user| user.id));
@@ -242,7 +279,7 @@ impl Rights {
             })
         });
         // Below the granted collection, the right prefix does not help.
-        prefix.filter(|prefix| self.decide(Action { key: Some(prefix), ..action }) != Verdict::Forbidden)
+        prefix.filter(|prefix| self.decide(Action { key: Some(prefix), ..create }) != Verdict::Forbidden)
     }
 
     /// Checks a right to all keys of a collection; `None` stands for the whole keyspace.
@@ -280,7 +317,10 @@ impl Rights {
     /// Returns the most memory that the grants take.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
-        let names_bytes = |grant: &Grant| grant.collection.iter().chain(&grant.keys).map(Bytes::len).sum::<usize>();
+        let names_bytes = |grant: &Grant| {
+            grant.collection.iter().chain(&grant.keys).map(Bytes::len).sum::<usize>()
+                + grant.fields().map_or(0, str::len)
+        };
         let grants = self.0.iter().flat_map(|own| &own.grants);
         grants.map(|grant| size_of::<Grant>() + KEYSPACE_BYTES_MAX + names_bytes(grant)).sum()
     }

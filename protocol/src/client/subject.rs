@@ -116,9 +116,14 @@ impl DataRequest {
             Self::Numbered { operate, .. } => matches!(operate.operation, Operation::Delete),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::ProposeOnce(proposal) => is_plain_delete(proposal),
+            // `Begin` has no action. The `Prepare` of the same key follows it.
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Step(proposal) => proposal.step().is_some_and(|step| {
+                matches!(step.action(), None | Some(crate::transaction::ActionKind::Write(Change::Delete { .. })))
+            }),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => false,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) | Self::Step(_) => false,
+            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => false,
         }
     }
 

@@ -104,8 +104,8 @@ pub enum RowChange {
     Create {
         /// Its kind.
         kind: String,
-        /// Its first admin.
-        by: UserId,
+        /// Its first admin; `None` if an operator creates it.
+        by: Option<UserId>,
     },
     /// Change the row of a group.
     Change {
@@ -153,7 +153,12 @@ impl Group {
     /// Returns the group as a member lists it.
     #[must_use]
     pub fn membership(&self, id: GroupId, user: UserId) -> Option<Membership> {
-        Some(Membership { id, kind: self.kind.clone(), role: self.role_of(user)?.into(), is_public: self.is_public })
+        Some(Membership {
+            id,
+            kind: self.kind.clone(),
+            role: Some(self.role_of(user)?.into()),
+            is_public: self.is_public,
+        })
     }
 }
 

@@ -25,6 +25,10 @@ pub struct PolicyFile {
     /// For each kind of group and each of its roles, the grants and the names of included roles.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub group: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    /// Up to 64 field sets for `fields=NAME`. Each has up to 256 paths, with a type or a table of `type`, `items`, `max_bytes`,
+    /// `min` and `max`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub fields: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
 }
 
 /// An OpenID Connect provider, and the rights of its users.

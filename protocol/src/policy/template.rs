@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::identity::split_id;
 use super::{ACCESS_KEYSPACE, GroupId, UserId};
-use crate::access::{Action, Grant, KEYS_MARK, Right, is_within};
+use crate::access::{Action, FIELDS_MARK, Grant, KEYS_MARK, Right, is_within, split_option};
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub(crate) struct Template {
     segments: Vec<TemplateSegment>,
     /// The texts before and after `{user}` in `keys=`.
     keys: Option<(String, String)>,
+    /// The name in `fields=`.
+    pub(super) fields: Option<String>,
 }
 
 /// Equal placeholders draw their values from the same source.
@@ -48,17 +50,23 @@ pub(crate) struct Bindings<'a> {
 
 impl Template {
     pub(super) fn parse(text: &str, section: PolicySection<'_>) -> Result<Self, String> {
-        let (text, keys) = text.split_once(KEYS_MARK).map_or((text, None), |(text, keys)| (text, Some(keys)));
+        let (text, fields) = split_option(text, FIELDS_MARK);
+        if fields.is_some_and(|name| name.contains(KEYS_MARK)) {
+            return Err("write `keys=` before `fields=`".into());
+        }
+        let (text, keys) = split_option(text, KEYS_MARK);
         if text.contains(" key=") {
             return Err("write `keys=` instead of `key=`".into());
         }
         let (right, scope) = match text.split_once(':') {
             Some(("read" | "delete", _)) if keys.is_some() => return Err("`keys=` limits only writes".into()),
+            Some(("read" | "delete", _)) if fields.is_some() => return Err("`fields=` limits only writes".into()),
+            Some(("create", scope)) => (Right::Create, scope),
             Some(("read", scope)) => (Right::Read, scope),
             Some(("delete", scope)) => (Right::Delete, scope),
             Some(("write", scope)) => (Right::Write, scope),
             Some(("admin", _)) => return Err("a policy cannot grant `admin`; create a token for that".into()),
-            _ => return Err("a grant begins with `read:`, `delete:` or `write:`".into()),
+            _ => return Err("a grant begins with `read:`, `create:`, `delete:` or `write:`".into()),
         };
         let (keyspace, collection) = scope.split_once('/').map_or((scope, None), |(name, rest)| (name, Some(rest)));
         if keyspace == "*" {
@@ -72,7 +80,13 @@ impl Template {
         let segments =
             collection.into_iter().flat_map(split_segments).map(|text| TemplateSegment::parse(text, section));
         let segments = segments.collect::<Result<_, _>>()?;
-        let template = Self { right, keyspace, segments, keys: keys.map(parse_keys).transpose()? };
+        let template = Self {
+            right,
+            keyspace,
+            segments,
+            keys: keys.map(parse_keys).transpose()?,
+            fields: fields.map(String::from),
+        };
         template.check_placeholders(section)?;
         Ok(template)
     }
@@ -121,6 +135,7 @@ impl Template {
             keyspace: Some(self.keyspace.clone()),
             collection: present(collection),
             keys: present(keys),
+            fields: self.fields.clone(),
             is_exact: self.is_exact(),
         })
     }
@@ -133,7 +148,7 @@ impl Template {
 
     /// Returns the kind and the id of the group in which this template allows a user's action. It allocates nothing.
     pub(crate) fn group_allowing(&self, action: Action<'_>, user: Option<UserId>) -> Option<(&str, GroupId)> {
-        if action.right > self.right || *action.keyspace != self.keyspace {
+        if !self.gives(action.right) || *action.keyspace != self.keyspace {
             return None;
         }
         let owned = self.keys.as_ref().filter(|_| action.right != Right::Read);
@@ -157,18 +172,28 @@ impl Template {
                 TemplateSegment::Claim { .. } => return None,
             };
         }
-        let is_exact = owned.is_some() || (action.right == Right::Write && self.is_exact());
+        let is_exact = owned.is_some() || (action.right.is_writing() && self.is_exact());
         found.filter(|_| if is_exact { rest.is_empty() } else { is_within(b"", rest) })
     }
 
     /// Returns whether the template writes a collection of a group. It writes none below, where no admin would look.
     fn is_exact(&self) -> bool {
-        self.right == Right::Write && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
+        self.right.is_writing() && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
     }
 
-    /// Returns whether the id of the group tells which collection a role writes with this template.
-    pub(super) fn has_known_name(&self) -> bool {
-        !self.segments.contains(&TemplateSegment::User)
+    fn gives(&self, right: Right) -> bool {
+        self.right.limited_by(self.fields.is_some()).includes(right)
+    }
+
+    /// Returns whether this template allows a user all that `limited` does, without its `create` or its `fields=`.
+    pub(super) fn voids_limit_of(&self, limited: &Self) -> bool {
+        let is_wider = self.right.includes(limited.right) && (self.fields.is_none() || self.fields == limited.fields);
+        let is_same = self.right == limited.right && self.fields == limited.fields;
+        let is_exact = self.is_exact() || (self.keys.is_some() && !self.segments.is_empty());
+        let reaches =
+            if is_exact { limited.segments == self.segments } else { limited.segments.starts_with(&self.segments) };
+        let has_keys = self.keys.is_none() || self.keys == limited.keys;
+        limited.right.is_writing() && is_wider && !is_same && self.keyspace == limited.keyspace && reaches && has_keys
     }
 
     /// Returns whether this template reads all that any user reaches with `other`.
@@ -179,7 +204,7 @@ impl Template {
 
     /// Returns whether this template deletes all that any user writes with `other`.
     pub(super) fn deletes_all_of(&self, other: &Self) -> bool {
-        self.right >= Right::Delete && self.keys.is_none() && self.reads_all_of(other)
+        self.gives(Right::Delete) && self.keys.is_none() && self.reads_all_of(other)
     }
 
     /// Returns whether this template seems to limit users to their own keys, but reads the collections that `other` keeps apart.
@@ -219,7 +244,7 @@ impl Template {
                 is_wider && (is_confusable(mine, theirs) || is_confusable(theirs, mine))
             }
         };
-        can_forge && self.right == Right::Write && self.keyspace == owned.keyspace
+        can_forge && self.right.is_writing() && self.keyspace == owned.keyspace
     }
 }
 

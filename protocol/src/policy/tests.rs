@@ -106,7 +106,9 @@ fn grants_that_open_private_data_or_escape_the_admins_cause_a_warning() {
         ("write:app keys={user}:", "read:docs/team:{group}", Some("other users")),
         ("read:docs/news", "write:app/team:{group}:notes", Some("cannot erase")),
         ("read:docs/news", "write:docs/team:{group}", None),
-        ("read:docs/news", "write:docs/team:{group}:{user}", Some("only operators")),
+        ("read:docs/news", "write:docs/team:{group}:{user}", None),
+        ("read:docs/news", "create:app/team:{group}:notes", Some("cannot erase")),
+        ("create:app/user:{user}:orders", "read:docs/team:{group}", Some("limits nothing")),
     ] {
         let file = json!({
             "issuer": { "main": { "url": URL, "audience": "a", "grants": ["write:app/user:{user}", of_users] } },

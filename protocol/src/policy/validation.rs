@@ -5,8 +5,10 @@
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::fields::{FIELDS_COUNT_MAX, FieldSet};
 use super::identity::USER_GRANTS_COUNT_MAX;
 use super::template::{PolicySection, Template};
 use super::{
@@ -48,8 +50,9 @@ pub(super) fn validate(file: PolicyFile) -> Result<Policy, PolicyError> {
     let AnonymousLimits { weight, rate, watches, connections } = file.anonymous_limits.unwrap_or_default();
     let watches = watches.or(Some(ANONYMOUS_WATCHES));
     let anonymous_limits = limits_of("anonymous_limits", LimitsChange { weight, rate, watches, connections })?;
+    let field_sets = field_sets(&file, &grants)?;
     let keyspaces = grants.0.into_iter().map(|(_, _, template)| template.keyspace).collect();
-    let mut policy = Policy { file, json, revoke_within, anonymous, issuers, roles, keyspaces, limits };
+    let mut policy = Policy { file, json, revoke_within, anonymous, issuers, roles, field_sets, keyspaces, limits };
     if policy.admits_anonymous() {
         policy.limits.insert(ANONYMOUS_TENANT.into(), anonymous_limits);
     }
@@ -133,6 +136,28 @@ fn resolve_roles(
     Ok(resolved)
 }
 
+/// Returns the field sets, and checks that the grants name no others.
+fn field_sets(file: &PolicyFile, grants: &ParsedGrants) -> Result<BTreeMap<String, Arc<FieldSet>>, PolicyError> {
+    for (setting, text, template) in &grants.0 {
+        if let Some(name) = template.fields.as_ref().filter(|name| !file.fields.contains_key(*name)) {
+            return Err(PolicyError::new(setting, format!("`{text}`: there is no `[fields.{name}]`")));
+        }
+    }
+
+    check_count("fields", file.fields.len(), FIELD_SETS_COUNT_MAX, "field sets")?;
+    let mut sets = BTreeMap::new();
+    for (name, written) in &file.fields {
+        let (table, mut set) = (format!("fields.{name}"), FieldSet::default());
+        check_name(&table, name)?;
+        check_count(&table, written.len(), FIELDS_COUNT_MAX, "fields")?;
+        for (path, rule) in written {
+            set.add(path, rule).map_err(|reason| PolicyError::new(&format!("{table}.{path}"), reason))?;
+        }
+        sets.insert(name.clone(), Arc::new(set));
+    }
+    Ok(sets)
+}
+
 fn check_issuer(file: &PolicyFile, name: &str, issuer: &Issuer) -> Result<(), PolicyError> {
     let invalid = |field: &str, reason: &str| Err(PolicyError::new(&format!("issuer.{name}.{field}"), reason));
     if !is_issuer_url(&issuer.url) {
@@ -198,5 +223,7 @@ const ANONYMOUS_WATCHES: u32 = 1_024;
 const JSON_BYTES_MAX: usize = 64 << 10;
 /// Every node polls every issuer.
 const ISSUERS_COUNT_MAX: usize = 16;
+/// Guess: several for each kind of document of a large application.
+const FIELD_SETS_COUNT_MAX: usize = 64;
 /// Most roles of a kind. Each holds a copy of the grants that it includes.
 const ROLES_COUNT_MAX: usize = 16;

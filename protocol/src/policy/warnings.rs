@@ -4,10 +4,10 @@
 
 use super::template::{PolicySection, Template};
 use super::{ADMIN_ROLE, Policy};
-use crate::access::Right;
 
 impl Policy {
-    /// Returns a warning for each grant that opens private data, or writes what the admin of a group cannot erase.
+    /// Returns a warning for each grant that opens private data, has a limit without effect, or writes what the admin of a group
+    /// cannot erase.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut all = Vec::new();
@@ -21,14 +21,18 @@ impl Policy {
         for (name, issuer) in &self.file.issuer {
             for (text, template) in issuer.grants.iter().zip(&self.issuers[name]) {
                 warn(&format!("issuer.{name}.grants"), text, self.risk_of_reads(template));
+                warn(&format!("issuer.{name}.grants"), text, void_limit(template, self.issuers[name].iter()));
             }
         }
         for (kind, roles) in &self.file.group {
-            for (role, entries) in roles.iter().filter(|(role, _)| *role != ADMIN_ROLE) {
+            for (role, entries) in roles {
                 for text in entries {
                     // The other entries name included roles.
                     let Ok(template) = Template::parse(text, PolicySection::Group(kind)) else { continue };
-                    warn(&format!("group.{kind}.{role}"), text, self.risk_of_writes(kind, &template));
+                    let setting = format!("group.{kind}.{role}");
+                    warn(&setting, text, self.risk_of_writes(kind, &template).filter(|_| role != ADMIN_ROLE));
+                    let others = self.roles[kind][role].iter().chain(self.issuers.values().flatten());
+                    warn(&setting, text, void_limit(&template, others));
                 }
             }
         }
@@ -46,14 +50,14 @@ impl Policy {
     }
 
     fn risk_of_writes(&self, kind: &str, template: &Template) -> Option<&'static str> {
-        if template.right != Right::Write {
-            None
-        } else if !self.roles[kind][ADMIN_ROLE].iter().any(|own| own.deletes_all_of(template)) {
-            Some("writes keys that the admins of a group cannot erase; give them `delete`")
-        } else if !template.has_known_name() {
-            Some("writes collections that only operators can list; name each one, so that admins find its keys")
-        } else {
-            None
-        }
+        let is_erasable = self.roles[kind][ADMIN_ROLE].iter().any(|own| own.deletes_all_of(template));
+        (template.right.is_writing() && !is_erasable)
+            .then_some("writes keys that the admins of a group cannot erase; give them `delete`")
     }
+}
+
+fn void_limit<'a>(limited: &Template, mut others: impl Iterator<Item = &'a Template>) -> Option<&'static str> {
+    others
+        .any(|other| other.voids_limit_of(limited))
+        .then_some("limits nothing, because the same users have a wider grant there")
 }

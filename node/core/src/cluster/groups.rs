@@ -3,7 +3,7 @@
 //! Shape: the proposer of the row applies each change in the order of arrival. The coordinator tries it on a copy before,
 //! so that a refused request writes nothing.
 //! Source: docs/design/login.md#groups.
-//! Invariants: a group has an admin. Each open invitation is from a present admin or an operator. A change that is applied
+//! Invariants: no user takes the last admin from a group. Each open invitation is from a present admin or an operator. A change that is applied
 //! twice in a row succeeds twice, and counts once.
 
 use shoal_protocol::group::{
@@ -25,8 +25,9 @@ pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -
             let mut group = value.and_then(Group::decode).unwrap_or(Group { is_deleted: true, ..Group::default() });
             group.invitations.retain(|_, open| wall < open.expires_at || Rule::InvitationsExpire.is_broken());
             permit(&group, *by, change)?;
+            let needs_admin = by.is_some() && has_admin(&group);
             GroupEdit { group: &mut group, by: *by, email: email.as_deref(), wall }.apply(change)?;
-            check_admins(&mut group)?;
+            check_admins(&mut group, needs_admin)?;
 
             let needed_count = group.invitations.values().map(|open| open.removals_count).max();
             group.removed.truncate(needed_count.map_or(0, usize::from));
@@ -41,13 +42,15 @@ pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -
     }
 }
 
-fn create(value: Option<&Value>, kind: &str, by: UserId) -> Result<Value, GroupRefusal> {
+fn create(value: Option<&Value>, kind: &str, by: Option<UserId>) -> Result<Value, GroupRefusal> {
     if let Some(value) = value {
-        let is_repeated = Group::decode(value).is_some_and(|group| group.role_of(by).is_some());
-        return if is_repeated { Ok(value.clone()) } else { Err(GroupRefusal::Denied) };
+        let is_repeated = Group::decode(value)
+            .is_some_and(|group| !group.is_deleted && by.is_none_or(|by| group.role_of(by).is_some()));
+        return if is_repeated { Ok(value.clone()) } else { Err(denial(by)) };
     }
     let admin = GroupMember { role: ADMIN_ROLE.into(), inviter: None };
-    Ok(Group { kind: kind.into(), members: [(by, admin)].into(), ..Group::default() }.encode())
+    Ok(Group { kind: kind.into(), members: by.map(|by| (by, admin)).into_iter().collect(), ..Group::default() }
+        .encode())
 }
 
 fn permit(group: &Group, by: Option<UserId>, change: &GroupChange) -> Result<(), GroupRefusal> {
@@ -62,7 +65,11 @@ fn permit(group: &Group, by: Option<UserId>, change: &GroupChange) -> Result<(),
     if needs_no_admin || (!group.is_deleted && group.is_administered_by(by)) {
         return Ok(());
     }
-    Err(if by.is_some() { GroupRefusal::Denied } else { GroupRefusal::UnknownGroup })
+    Err(denial(by))
+}
+
+const fn denial(by: Option<UserId>) -> GroupRefusal {
+    if by.is_some() { GroupRefusal::Denied } else { GroupRefusal::UnknownGroup }
 }
 
 /// A group while a caller changes it.
@@ -88,6 +95,12 @@ impl GroupEdit<'_> {
                 });
             }
             GroupChange::Withdraw(invitation) => _ = invitations.remove(invitation),
+            GroupChange::SetRole { user, role } if self.by.is_none() && !members.contains_key(user) => {
+                if members.len() >= MEMBERS_COUNT_MAX {
+                    return Err(GroupRefusal::TooManyMembers);
+                }
+                members.insert(*user, GroupMember { role: role.clone(), inviter: None });
+            }
             GroupChange::SetRole { user, role } => {
                 members.get_mut(user).ok_or(GroupRefusal::UnknownMember)?.role.clone_from(role);
             }
@@ -146,14 +159,18 @@ fn admits(invitation: &Invitation, removed: &[UserId], user: UserId) -> bool {
     removed.iter().take(usize::from(invitation.removals_count)).all(|other| *other != user)
 }
 
-/// Checks that an admin is left, and ends the invitations of former ones.
-fn check_admins(group: &mut Group) -> Result<(), GroupRefusal> {
+/// Checks that an admin is left if one is needed, and ends the invitations of former ones.
+fn check_admins(group: &mut Group, needs_admin: bool) -> Result<(), GroupRefusal> {
     let mut invitations = std::mem::take(&mut group.invitations);
     invitations.retain(|_, open| group.is_administered_by(open.inviter) || Rule::InvitationsEndWithAdmins.is_broken());
     group.invitations = invitations;
 
-    let has_admin = group.members.values().any(|member| member.role == ADMIN_ROLE);
-    if has_admin || group.is_deleted || Rule::OneAdminStays.is_broken() { Ok(()) } else { Err(GroupRefusal::LastAdmin) }
+    let is_orphaned = needs_admin && !has_admin(group) && !group.is_deleted;
+    if is_orphaned && !Rule::OneAdminStays.is_broken() { Err(GroupRefusal::LastAdmin) } else { Ok(()) }
+}
+
+fn has_admin(group: &Group) -> bool {
+    group.members.values().any(|member| member.role == ADMIN_ROLE)
 }
 
 fn note(
@@ -209,7 +226,7 @@ mod tests {
     fn a_repeated_change_succeeds_and_counts_once() {
         let mut value = None;
         for change in [
-            RowChange::Create { kind: "project".into(), by: UserId(id(0)) },
+            RowChange::Create { kind: "project".into(), by: Some(UserId(id(0))) },
             by(0, invite(1, ADMIN_ROLE)),
             by(1, GroupChange::Accept(InvitationSecret(id(1)))),
             by(0, invite(2, "viewer")),
@@ -237,7 +254,7 @@ mod tests {
         let after = |value: &Value, changes: &[RowChange]| {
             changes.iter().try_fold(value.clone(), |value, change| apply(Some(&value), change, NOW))
         };
-        let created = create(None, "project", UserId(id(0))).unwrap();
+        let created = create(None, "project", Some(UserId(id(0)))).unwrap();
         let joined = after(&created, &[invited(1), invited(2), accept(1, 1), invited(3)]).unwrap();
         let left = after(&joined, &[by(1, GroupChange::Leave)]).unwrap();
         assert!(after(&left, &[accept(1, 3)]).is_ok());
@@ -257,7 +274,7 @@ mod tests {
     #[test]
     fn the_largest_group_fits_into_a_value_and_takes_no_more() {
         let name = "x".repeat(32);
-        let mut value = create(None, &name, UserId(id(0))).unwrap();
+        let mut value = create(None, &name, Some(UserId(id(0)))).unwrap();
         for secret in 0..INVITATIONS_COUNT_MAX {
             value = apply(Some(&value), &by(0, invite(secret, &name)), NOW).unwrap();
         }
@@ -271,6 +288,8 @@ mod tests {
 
         assert!(group.encode().bytes.len() <= ROW_BYTES_MAX);
         let refusal = |change| apply(Some(&group.encode()), &change, NOW).unwrap_err();
+        let change = GroupChange::SetRole { user: UserId(id(999)), role: "viewer".into() };
+        assert_eq!(refusal(RowChange::Change { by: None, email: None, change }), GroupRefusal::TooManyMembers);
         assert_eq!(refusal(by(0, invite(999, "viewer"))), GroupRefusal::TooManyInvitations);
         assert_eq!(refusal(by(999, GroupChange::Accept(InvitationSecret(id(0))))), GroupRefusal::TooManyMembers);
     }

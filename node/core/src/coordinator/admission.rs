@@ -9,7 +9,7 @@ pub(crate) mod queued;
 pub(crate) mod shedding;
 pub(crate) mod waiting;
 
-use shoal_protocol::access::Right;
+use shoal_protocol::access::Permission;
 use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
@@ -141,9 +141,9 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Returns the right with which a request has passed the gate, if it comes from there.
-    fn granted(&self, origin: Origin) -> Option<Right> {
-        self.gate.right_of(origin.task()?.0)
+    /// Returns the permission with which a request has passed the gate, if it comes from there.
+    fn granted(&self, origin: Origin) -> Option<&Permission> {
+        self.gate.permission_of(origin.task()?.0)
     }
 
     /// Returns the error for a read that belongs to a batch whose response is full.
@@ -177,8 +177,8 @@ impl<T: Copy> Coordinator<T> {
         let (client, request) = call.split();
         // Checking a request takes time, also if it is refused.
         self.quantum.spend(client.account.tenant(), start_bytes(&request));
-        let granted = self.granted(reply.origin);
-        let execution = validate::permit(cluster, &client.rights, &request, granted).and_then(|refusal_of_parts| {
+        let granted = self.granted(reply.origin).cloned();
+        let execution = validate::permit(cluster, &client.rights, &request, granted).and_then(|permission| {
             if let DataRequest::Watch(watch) = &request {
                 client.account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&client.account, WatchDemand::of(watch))?;
@@ -192,7 +192,7 @@ impl<T: Copy> Coordinator<T> {
                     self.hot.note(cluster.now.instant, subject.keyspace, collection, key);
                 }
             }
-            Execution::of(cluster, &client, request, refusal_of_parts)
+            Execution::of(cluster, &client, request, permission)
         });
 
         match execution {

@@ -36,6 +36,7 @@ mod partial_reads;
 mod pending_handoffs;
 mod queries;
 mod regions;
+mod restricted;
 mod scanning;
 mod settling;
 mod shared_polls;

@@ -18,6 +18,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, CredentialId, NodeId, Tenant};
 use shoal_protocol::index::IndexRequest;
+use shoal_protocol::policy::ACCESS_KEYSPACE;
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::{Now, WallTime};
 
@@ -118,6 +119,11 @@ impl Principal {
             // A backup needs it, and it holds no secret.
             ClientRequest::Access(AccessRequest::Policy) => rights.check_everywhere(Right::Read),
             ClientRequest::Access(AccessRequest::Group(_)) if rights.user().is_some() => Ok(()),
+            // Such a caller could read or forge the rows of groups in any case.
+            ClientRequest::Access(AccessRequest::Group(request)) if !rights.is_anonymous() => {
+                let access = KeyspaceName::new(ACCESS_KEYSPACE).expect("the constant is a valid name");
+                rights.check(if request.is_write() { Right::Write } else { Right::Read }, &access, None)
+            }
             ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
             // The coordinator checks requests for data.
             ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) => Ok(()),

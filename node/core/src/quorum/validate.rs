@@ -6,7 +6,7 @@
 //! replica, for `ReplicaRequest::Validate`.
 //! Source: docs/design/requests.md#any-node-coordinates.
 
-use shoal_protocol::access::{Action, Right, Rights};
+use shoal_protocol::access::{Action, Permission, Restriction, Right, Rights, WriteRefusal};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
 use shoal_protocol::client::{
@@ -17,6 +17,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, DecodeError, Object};
 use shoal_protocol::time::Day;
+use shoal_protocol::transaction::{ActionKind, TransactionStep};
 use shoal_storage::rules::Rule;
 
 use super::{ClusterView, Scope};
@@ -44,14 +45,14 @@ pub(crate) fn is_settling_step(proposal: &Proposal) -> bool {
     proposal.step().is_some_and(|step| step.action().is_none())
 }
 
-/// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` a right.
-/// If the caller may only delete the key, returns the refusal for a removal of a part of it.
+/// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` it.
+/// A restricted write to a keyspace that merges must still pass its trial (`Write::restrict`).
 pub(crate) fn permit(
     cluster: ClusterView<'_>,
     rights: &Rights,
     request: &DataRequest,
-    granted: Option<Right>,
-) -> Result<Option<RequestError>, RequestError> {
+    granted: Option<Permission>,
+) -> Result<Permission, RequestError> {
     let subject = request.subject();
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
@@ -64,7 +65,7 @@ pub(crate) fn permit(
         return Err(RequestError::BadRequest { reason: "only nodes send the steps of transactions".into() });
     }
     if *rights == Rights::ALL {
-        return Ok(None);
+        return Ok(Permission::Unrestricted);
     }
     // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
     if matches!(request, DataRequest::Write(write) if write.is_restore) {
@@ -78,13 +79,31 @@ pub(crate) fn permit(
     }
     rights.check_names(request)?;
 
-    let action = Action::of(request, &keyspace(cluster, subject.keyspace)?.name);
-    if let Some(right) = granted {
-        return Ok((right == Right::Delete).then(|| rights.refusal(action)));
+    let info = keyspace(cluster, subject.keyspace)?;
+    let action = Action::of(request, &info.name);
+    let permission = granted.unwrap_or_else(|| rights.permission(request, action));
+    if let Permission::Restricted(restrictions) = &permission {
+        if restrictions.is_empty() {
+            return Err(rights.refusal(action));
+        }
+        if let DataRequest::Propose(proposal) | DataRequest::Step(proposal) = request
+            && let Some(change) = restricted_change(proposal)?
+        {
+            Restriction::check_any(restrictions, |one| one.check_change(change, &info.spec, cluster.now.wall))?;
+        }
     }
-    let Err(refusal) = rights.permit(action) else { return Ok(None) };
-    let may_delete = rights.as_delete(request, action).is_some_and(|delete| rights.permit(delete).is_ok());
-    if may_delete { Ok(Some(refusal)) } else { Err(refusal) }
+    Ok(permission)
+}
+
+/// Returns the change that a restricted caller proposes, alone or in a transaction; `None` if no value is concerned.
+fn restricted_change(proposal: &Proposal) -> Result<Option<&Change>, WriteRefusal> {
+    let (change, fence) = match (proposal.step(), &proposal.write) {
+        (Some(TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. }), _) => (change, *fence),
+        (Some(TransactionStep::Begin { .. }), _) | (None, None) => return Ok(None),
+        (Some(_), _) => return Err(WriteRefusal::Holds),
+        (None, Some(write)) => (&write.change, write.fence),
+    };
+    if fence.is_some() { Err(WriteRefusal::Fence) } else { Ok(Some(change)) }
 }
 
 /// Checks the lengths of a collection's name and of a key or key prefix.

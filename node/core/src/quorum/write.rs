@@ -15,11 +15,11 @@ mod binding;
 pub(crate) mod hint_authors;
 pub(crate) mod payload;
 mod relays;
+mod restricted;
 mod settling;
 pub(crate) mod sloppy_quorum;
 mod validating;
 pub(crate) mod validators;
-mod whole_key;
 
 use std::collections::BTreeMap;
 
@@ -40,9 +40,9 @@ use self::acks::WriteAcks;
 use self::hint_authors::HintAuthor;
 use self::payload::{Payload, WriteRole};
 use self::relays::Relays;
+use self::restricted::PendingTrial;
 use self::sloppy_quorum::Fallbacks;
 use self::validators::Validators;
-use self::whole_key::WholeKeyCheck;
 use super::tally::{QuorumVerdict, Tally};
 use super::{ClusterView, OpContext, Scope, Step, validate};
 
@@ -65,8 +65,8 @@ pub(crate) struct Write {
     returns_delta: bool,
     /// Unless this is `Write`, even the first replica applies the delta without a check.
     cause: ApplyCause,
-    /// Set until the write has shown that it deletes all of its key, if its caller may do nothing else.
-    whole_key: Option<Box<WholeKeyCheck>>,
+    /// Set until a restricted write has passed its trial.
+    trial: Option<Box<PendingTrial>>,
     /// The replicas that can validate the write.
     validators: Validators,
     /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
@@ -187,7 +187,7 @@ impl Write {
             author: None,
             returns_delta: false,
             cause: ApplyCause::Write,
-            whole_key: None,
+            trial: None,
             validators,
             binders: SortedSet::new(),
             waiting: SortedSet::new(),

@@ -10,6 +10,7 @@ use shoal_protocol::id::ViewId;
 use super::{RequestResult, TaskContext, TaskStep};
 use crate::quorum::op::Op;
 use crate::quorum::read::Read;
+use crate::quorum::size::result_bytes;
 use crate::quorum::write::Write;
 use crate::quorum::{ClusterView, OP_BYTES};
 
@@ -36,9 +37,14 @@ impl ReadThenWrite {
     pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) {
         let Some(mut write) = self.write.take() else { return cx.respond(result) };
 
+        let is_restricted = write.read_for_trial().is_some();
+        if is_restricted {
+            cx.spend(result_bytes(&result) + write.payload_bytes());
+        }
+
         // Other writes can leave the read to the replica that binds them, but only the coordinator checks rights.
         let lacks_quorum = self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
-        if lacks_quorum && write.is_relaxed && write.read_of_whole_key().is_some() {
+        if lacks_quorum && write.is_relaxed && is_restricted {
             (self.get.r, self.write) = (Some(1), Some(write));
             return self.read(cx);
         }

@@ -16,10 +16,11 @@ use std::time::Duration;
 use shoal_protocol::access::{Action, Right, Rights, Verdict};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
+use shoal_protocol::conditional::Change;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{
-    ActionResult, KeyAction, TRANSACTION_BYTES_MAX, Transaction, TransactionOutcome, intent_patience,
+    ActionKind, ActionResult, KeyAction, TRANSACTION_BYTES_MAX, Transaction, TransactionOutcome, intent_patience,
 };
 
 use self::commit::TwoPhaseCommit;
@@ -105,11 +106,17 @@ fn check_keys<'a>(
     actions: &[KeyAction],
 ) -> Result<Vec<&'a KeyspaceInfo>, RequestError> {
     let mut keyspaces = Vec::new();
-    for KeyAction { place, .. } in actions {
+    for KeyAction { place, kind, .. } in actions {
         validate::names(&place.collection, &place.key)?;
         let info = validate::keyspace(cluster, place.keyspace)?;
         let action = Action { right, keyspace: &info.name, collection: Some(&place.collection), key: Some(&place.key) };
-        if rights.decide(action) == Verdict::Forbidden {
+        // The `Prepare` of a restricted write is checked like the single write.
+        let right = match kind {
+            ActionKind::Write(Change::Delete { .. }) => Right::Delete,
+            ActionKind::Write(_) => Right::Create,
+            ActionKind::Check { .. } | ActionKind::Get => right,
+        };
+        if rights.decide(Action { right, ..action }) == Verdict::Forbidden {
             return Err(rights.refusal(action));
         }
         if !info.spec.kind.has_versions() {

@@ -71,11 +71,14 @@ impl Teams {
         let file = json!({
             "revoke_within": revoke_within.map(|time| format!("{}ms", time.as_millis())),
             "issuer": { "main": { "url": ISSUER, "audience": "sim", "create": { "project": 1_000, "club": 1 } } },
+            "fields": { "draft": { "title": "string" } },
             "group": {
                 "club": { "admin": ["write:app/club:{group}"] },
                 "project": {
                     "public": ["read:app/project:{group}"],
                     "viewer": ["read:app/project:{group}", "read:stock/project:{group}"],
+                    "author": ["create:app/project:{group} fields=draft", "create:stock/project:{group} fields=draft"],
+                    "drafter": ["write:app/project:{group} fields=draft", "write:stock/project:{group} fields=draft"],
                     "editor": ["write:app/project:{group}", "write:stock/project:{group}"],
                     "admin": ["editor", "write:app/votes:{group} keys={user}:"],
                 },

@@ -1,6 +1,7 @@
 //! Attacks on groups (docs/design/login.md#attacks). Each script must pass, and must fail without each rule that it names.
 
 mod checks;
+mod restricted;
 mod transactions;
 
 use std::time::Duration;

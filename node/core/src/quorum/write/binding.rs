@@ -99,7 +99,11 @@ impl Write {
 
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
     pub(crate) fn footprint(&self) -> Option<Footprint> {
-        if let Payload::Unbound { operation, .. } = &self.payload { Footprint::of(operation) } else { None }
+        if let (Payload::Unbound { operation, .. }, None) = (&self.payload, &self.trial) {
+            Footprint::of(operation)
+        } else {
+            None
+        }
     }
 
     /// Takes the result of its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
@@ -111,7 +115,7 @@ impl Write {
         cluster: ClusterView<'_>,
         read: Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
-        self.check_whole_key(cluster, &read)?;
+        self.try_on(cluster, &read)?;
         let (conflict, wall) = (self.conflict(cluster), cluster.now.wall);
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));

@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::access::{Action, GroupStanding, Right, Rights};
+use shoal_protocol::access::{Action, GroupStanding, Permission, Right, Rights};
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::client::DataRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::Group;
 use shoal_protocol::id::Tenant;
@@ -45,10 +46,15 @@ pub(crate) struct GroupNeed {
     pub(super) rights: Rights,
     pub(super) kind: String,
     pub(super) group: GroupId,
+    /// The least right with which the request can pass.
     pub(super) right: Right,
     pub(super) keyspace: KeyspaceName,
     pub(super) collection: Option<Vec<u8>>,
     pub(super) key: Option<Vec<u8>>,
+    /// Set when the request passes.
+    pub(super) permission: Option<Permission>,
+    /// Whether an older row has restricted the request too much, so that only a later read counts.
+    pub(super) needs_later_read: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,11 +97,20 @@ impl GroupNeed {
         Action { right: self.right, keyspace: &self.keyspace, collection, key }
     }
 
-    /// Returns when the row allows the action, if it does at all.
-    fn validity(&self, row: &CachedGroup) -> Option<Validity> {
+    /// Returns the action that needs no further check.
+    fn unrestricted(&self) -> Action<'_> {
+        Action { right: if self.right == Right::Read { Right::Read } else { Right::Write }, ..self.action() }
+    }
+
+    fn standing<'a>(&self, row: &'a CachedGroup) -> Option<GroupStanding<'a>> {
         let group = row.group.as_ref().filter(|group| group.kind == self.kind)?;
         let role = self.rights.user().and_then(|user| group.role_of(user.id));
-        let is_allowed = self.rights.allows_with(self.action(), GroupStanding { role, is_public: group.is_public });
+        Some(GroupStanding { role, is_public: group.is_public })
+    }
+
+    /// Returns when the row allows the action, if it does at all.
+    fn validity(&self, row: &CachedGroup) -> Option<Validity> {
+        let is_allowed = self.rights.allows_with(self.action(), self.standing(row)?);
         is_allowed.then_some(Validity { began: row.began, lifetime: self.rights.policy().map(Policy::revoke_within)? })
     }
 }
@@ -113,6 +128,26 @@ impl GroupGate {
     /// Returns the right with which a request has passed.
     pub(crate) fn right_of(&self, number: u64) -> Option<Right> {
         self.requests.get(&number).map(|request| request.need.right)
+    }
+
+    /// Returns how far a request that has passed is allowed.
+    pub(crate) fn permission_of(&self, number: u64) -> Option<&Permission> {
+        self.requests.get(&number)?.need.permission.as_ref()
+    }
+
+    /// Notes the permission of a request that passes. Returns whether a later read of the row could allow more.
+    pub(super) fn pass(&mut self, number: u64, request: &DataRequest) -> bool {
+        let Some(GatedRequest { need, .. }) = self.requests.get_mut(&number) else { return false };
+        let row = self.cache.get(need.group);
+        let standing = row.and_then(|row| need.standing(row)).unwrap_or_default();
+        if need.right == Right::Read || need.rights.allows_with(need.unrestricted(), standing) {
+            need.permission = Some(Permission::Unrestricted);
+            return false;
+        }
+
+        let rights = need.rights.with_groups([(need.kind.as_str(), need.group, standing)]);
+        need.permission = Some(rights.permission(request, need.unrestricted()));
+        !need.needs_later_read && row.is_none_or(|row| row.number < number) && !Rule::DenialsNeedLaterReads.is_broken()
     }
 
     /// Notes that a request has become a watch.
@@ -232,13 +267,13 @@ impl GroupGate {
     /// Returns what the cached row says about a request, if that counts.
     fn verdict(&self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         let need = &self.requests.get(&number)?.need;
-        let row = self.cache.get(need.group)?;
+        let row = self.cache.get(need.group).filter(|row| !need.needs_later_read || number < row.number)?;
         match need.validity(row) {
             Some(validity) => {
                 (!validity.left(cluster).is_zero() || Rule::CachedGroupsExpire.is_broken()).then_some(Ok(validity))
             }
             None if number < row.number || Rule::DenialsNeedLaterReads.is_broken() => {
-                Some(Err(need.rights.refusal(need.action())))
+                Some(Err(need.rights.refusal(need.unrestricted())))
             }
             None => None,
         }

@@ -29,6 +29,8 @@ pub(crate) struct Gated {
 enum GateStage {
     Arrived(Box<DataRequest>),
     Running,
+    /// It runs under the restrictions of a row that is older than the request, so a refusal is not final.
+    Tentative(Box<DataRequest>),
     Watching,
     Leaving(Box<RequestResult>),
 }
@@ -60,6 +62,14 @@ impl Gated {
         if cx.gate.right_of(cx.id.0) == Some(Right::Read) && !Rule::ResponsesAreCheckedAgain.is_broken() {
             self.stage = GateStage::Leaving(Box::new(result));
             self.check(cx);
+        } else if matches!(result, Err(RequestError::Restricted { .. } | RequestError::Forbidden { .. }))
+            && let GateStage::Tentative(request) = std::mem::replace(&mut self.stage, GateStage::Running)
+            && let Some(GatedRequest { need, .. }) = cx.gate.requests.get_mut(&cx.id.0)
+        {
+            need.needs_later_read = true;
+            self.stage = GateStage::Arrived(request);
+            cx.reservation.set(OP_BYTES);
+            self.check(cx);
         } else {
             cx.respond(result);
         }
@@ -73,9 +83,15 @@ impl Gated {
     pub(crate) fn follow(&mut self, cx: &mut TaskContext<'_>, verdict: GateVerdict) {
         let Some(GatedRequest { need, .. }) = cx.gate.requests.get_mut(&cx.id.0) else { return };
         match (std::mem::replace(&mut self.stage, GateStage::Running), verdict) {
-            (GateStage::Running, _) => {}
+            (stage @ (GateStage::Running | GateStage::Tentative(_)), _) => self.stage = stage,
             (GateStage::Arrived(request), Ok(_)) => self.pass(cx, *request),
-            // The lesser right comes second, so that an outdated row never limits a writer to whole keys.
+            // A grant of the issuer holds even if the group does not exist.
+            (GateStage::Arrived(request), Err(RequestError::Forbidden { .. }))
+                if need.rights.permit(Action { right: Right::Create, ..need.action() }).is_ok() =>
+            {
+                self.pass(cx, *request);
+            }
+            // This right comes last, because a write must be decoded to tell whether it is a delete.
             (GateStage::Arrived(request), Err(RequestError::Forbidden { .. }))
                 if need.rights.as_delete(&request, need.action()).is_some() =>
             {
@@ -107,7 +123,9 @@ impl Gated {
     }
 
     fn pass(&mut self, cx: &mut TaskContext<'_>, request: DataRequest) {
-        if matches!(request, DataRequest::Watch(_)) {
+        if cx.gate.pass(cx.id.0, &request) {
+            self.stage = GateStage::Tentative(Box::new(request.clone()));
+        } else if matches!(request, DataRequest::Watch(_)) {
             self.stage = GateStage::Watching;
             cx.gate.watch(cx.cluster.now.instant, cx.id.0);
         }
@@ -147,6 +165,10 @@ pub(crate) fn need_of(cluster: ClusterView<'_>, call: &Call) -> Option<GroupNeed
     let mut action = Action::of(&call.request, &keyspace.name);
     validate::names(action.collection.unwrap_or_default(), action.key.unwrap_or_default()).ok()?;
     let mut verdict = call.rights.decide(action);
+    if action.right == Right::Write && verdict != Verdict::Allowed {
+        action.right = Right::Create;
+        verdict = call.rights.decide_by_roles(action);
+    }
     if verdict == Verdict::Forbidden {
         action = call.rights.as_delete(&call.request, action)?;
         verdict = call.rights.decide(action);
@@ -160,5 +182,7 @@ pub(crate) fn need_of(cluster: ClusterView<'_>, call: &Call) -> Option<GroupNeed
         keyspace: action.keyspace.clone(),
         collection: action.collection.map(<[u8]>::to_vec),
         key: action.key.map(<[u8]>::to_vec),
+        permission: None,
+        needs_later_read: false,
     })
 }

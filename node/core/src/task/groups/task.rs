@@ -12,7 +12,8 @@ use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Stamp, Unmet};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{
-    AccessRow, Group, GroupChange, GroupRefusal, GroupRequest, GroupResponse, Memberships, RowChange, UserGroups,
+    AccessRow, Group, GroupChange, GroupRefusal, GroupRequest, GroupResponse, Membership, Memberships, RowChange,
+    UserGroups,
 };
 use shoal_protocol::object::Value;
 use shoal_protocol::policy::{GroupId, Policy, User, UserId};
@@ -66,8 +67,8 @@ struct PlannedChange {
     id: GroupId,
     change: RowChange,
     idempotency_key: Option<IdempotencyKey>,
-    /// The change of the user's row, if the user joins.
-    note: Option<RowChange>,
+    /// The user that joins, with the change of that user's row.
+    note: Option<(UserId, RowChange)>,
     policy: Arc<Policy>,
 }
 
@@ -90,19 +91,26 @@ impl GroupTask {
             GroupRequest::Show { group } => (Group::key(group), TaskStage::Showing),
             GroupRequest::Mine => by.map(|by| (UserGroups::key(by), TaskStage::Listing(by))).ok_or_else(no_user)?,
             GroupRequest::Create { kind, nonce } => {
-                let user = user.ok_or_else(no_user)?;
-                let (id, count_max) = (nonce.group_id(&kind, user.id), policy.groups_max(user, &kind));
-                if count_max == 0 {
+                let id = by.map_or_else(|| nonce.service_group_id(&kind), |by| nonce.group_id(&kind, by));
+                let count_max = user.map(|user| policy.groups_max(user, &kind));
+                if count_max == Some(0) {
                     return Err(RequestError::Group(GroupRefusal::MayNotCreate));
+                } else if !policy.has_kind(&kind) {
+                    return Err(RequestError::BadRequest { reason: format!("the policy has no `[group.{kind:.32}]`") });
                 }
-                let note = Some(RowChange::Note { group: id, creation: Some((kind.clone(), count_max)) });
-                let change = RowChange::Create { kind, by: user.id };
+                let creation = count_max.map(|count_max| (kind.clone(), count_max));
+                let note = by.map(|by| (by, RowChange::Note { group: id, creation }));
+                let change = RowChange::Create { kind, by };
                 (Group::key(id), TaskStage::Trying(PlannedChange { id, change, idempotency_key: None, note, policy }))
             }
             GroupRequest::Change { group: id, change, idempotency_key } => {
                 change.check()?;
-                let note =
-                    matches!(change, GroupChange::Accept(_)).then_some(RowChange::Note { group: id, creation: None });
+                let joining = if let (GroupChange::SetRole { user, .. }, None) = (&change, by) {
+                    Some(*user)
+                } else {
+                    by.filter(|_| matches!(change, GroupChange::Accept(_)))
+                };
+                let note = joining.map(|user| (user, RowChange::Note { group: id, creation: None }));
                 let email = user.filter(|_| note.is_some()).and_then(|user| user.email.clone());
                 let change = RowChange::Change { by, email, change };
                 (Group::key(id), TaskStage::Trying(PlannedChange { id, change, idempotency_key, note, policy }))
@@ -175,12 +183,20 @@ impl GroupTask {
             by.take_if(|_| Rule::ProposersCheckRoles.is_broken() && note.is_none() && *change != GroupChange::Leave);
         }
 
-        let joined = self.by.filter(|_| note.is_some()).and_then(|by| after.membership(id, by));
+        let joined = if matches!(change, RowChange::Create { by: None, .. }) {
+            Some(Membership { id, kind: after.kind.clone(), role: None, is_public: after.is_public })
+        } else {
+            self.by.filter(|_| note.is_some()).and_then(|by| after.membership(id, by))
+        };
         let keeps_role = self.by.is_some_and(|by| before.role_of(by) == after.role_of(by));
         let changes_nothing = keeps_role && (note.is_some() || !before.is_administered_by(self.by));
         let write = |key, change| RowRequest { key, change: Some(change), ..RowRequest::default() };
         // A present member gets the note, too: after a restore, the user's row can lack the group.
-        let mut writes = VecDeque::from_iter(self.by.zip(note).map(|(by, note)| write(UserGroups::key(by), note)));
+        let mut writes = VecDeque::from_iter(note.map(|(user, note)| {
+            // An operator must be able to demote a member on a full disk.
+            let is_optional = self.by.is_none() && before.role_of(user).is_some();
+            RowRequest { is_optional, ..write(UserGroups::key(user), note) }
+        }));
         if !changes_nothing || Rule::OutsidersWriteNothing.is_broken() {
             let at = if Rule::UserRowsComeFirst.is_broken() { 0 } else { writes.len() };
             writes.insert(at, RowRequest { idempotency_key, ..write(Group::key(id), change) });

@@ -28,6 +28,8 @@ pub fn invited(group: GroupId, secret: InvitationSecret) -> Value {
     json!({ "id": secret.id().to_string(), "group": group.to_string(), "secret": secret.to_string() })
 }
 
-pub(crate) fn membership(Membership { id, kind, role, is_public }: &Membership) -> Value {
+/// Returns a group as its caller lists it.
+#[must_use]
+pub fn membership(Membership { id, kind, role, is_public }: &Membership) -> Value {
     json!({ "id": id.to_string(), "kind": kind, "role": role, "public": is_public })
 }

@@ -1,0 +1,91 @@
+//! Each kind of write from a caller that may only create.
+
+use shoal_protocol::client::{OfflineTerms, Operate, OperateOnCopy};
+use shoal_protocol::time::Day;
+
+use super::*;
+
+/// Returns a put that asks for the least that it can.
+fn weak_put() -> Operate {
+    let operation = Operation::AddSibling { value: Value::json("1") };
+    Operate { place: place(), operation, context: None, w: Some(1), quorum: Some(QuorumMode::Sloppy), level: None }
+}
+
+fn start(scene: &mut Scene, request: DataRequest) {
+    let call = Call { rights: Rights::of(&["create:app".parse().unwrap()]), ..scene.call(request) };
+    scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
+}
+
+fn read(scene: &mut Scene, held: &Object) {
+    scene.respond(1, scene.state(held));
+    scene.respond(2, scene.state(held));
+}
+
+fn refusal(scene: &Scene) -> Option<&'static str> {
+    scene.response.as_ref()?.as_ref().err().map(RequestError::code)
+}
+
+/// Returns the value of another session, at a key that tombstone GC has visited.
+fn existing() -> Object {
+    let mint = Mint { dot: Dot { actor: Actor::session(20_000, 2), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let mut object = bind(&weak_put().operation, &mint, &Object::default()).unwrap();
+    object.merge_into(&Object::of_context(Context::of_floor(Day(100))));
+    object
+}
+
+#[test]
+fn every_form_of_a_create_needs_a_quorum_that_lacks_the_key() {
+    let on_copy = |offline| {
+        let Operate { place, operation, .. } = weak_put();
+        DataRequest::OperateOnCopy(OperateOnCopy {
+            place,
+            operation,
+            seen: None,
+            contexts: Vec::new(),
+            offline,
+            level: None,
+        })
+    };
+    let offline = Box::new(OfflineTerms { date: Hlc(1), removal: Object::default().encode() });
+    for request in [write(Some(1)).into(), DataRequest::Operate(weak_put()), on_copy(None), on_copy(Some(offline))] {
+        for (held, expected) in [(Object::default(), None), (existing(), Some("forbidden"))] {
+            let mut scene = Scene::new();
+            start(&mut scene, DataRequest::clone(&request));
+            read(&mut scene, &held);
+            let has_begun = scene.trace.contains("1 mint") || scene.trace.contains("1 validate");
+            assert_eq!((refusal(&scene), has_begun), (expected, expected.is_none()), "{}", scene.trace);
+        }
+
+        let mut alone = Scene { alive: [NodeId(1)].into(), ..Scene::new() };
+        start(&mut alone, request);
+        assert_eq!(refusal(&alone), Some("unavailable"));
+    }
+}
+
+#[test]
+fn the_fallback_of_a_numbered_create_is_tried_again() {
+    let mut scene = Scene::new();
+    start(&mut scene, DataRequest::Numbered { operate: Box::new(weak_put()), number: 1 });
+    read(&mut scene, &Object::default());
+    read(&mut scene, &Object::default());
+    scene.respond(1, PeerResponse::Refused(Refusal::Request(RequestError::Crowded)));
+    assert_eq!(refusal(&scene), None, "{}", scene.trace);
+    read(&mut scene, &existing());
+    assert_eq!(refusal(&scene), Some("forbidden"), "{}", scene.trace);
+}
+
+#[test]
+fn a_create_is_neither_a_restore_nor_the_delete_of_an_expiring_keyspace() {
+    let mut scene = Scene::new();
+    start(&mut scene, DataRequest::Write(client::Write { is_restore: true, ..bound(put(1).encode()) }));
+    assert_eq!(refusal(&scene), Some("forbidden"));
+
+    for held in [Object::default(), existing()] {
+        let mut scene = Scene::new();
+        let kind = KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: QuorumMode::Strict, ttl_max_s: Some(900) };
+        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.kind = kind;
+        start(&mut scene, DataRequest::Operate(Operate { operation: Operation::Delete, ..weak_put() }));
+        read(&mut scene, &held);
+        assert_eq!(refusal(&scene), Some("forbidden"), "{}", scene.trace);
+    }
+}

@@ -1,0 +1,178 @@
+//! Restricted writes: those that only `create`, `delete` or a grant with `fields=` allows.
+//!
+//! Shape: each such grant is one `Restriction`, and a write passes if one of them allows all of it. A delta can name any part of a
+//! key, so it is judged by its effect on a copy. A change of a consistent key carries its condition, and needs no copy.
+//! Source: docs/design/login.md#restricted-writes.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use crate::client::KeyspaceSpec;
+use crate::conditional::{Change, Condition};
+use crate::error::RequestError;
+use crate::object::{ContentType, Path, TrialWrite};
+use crate::policy::FieldSet;
+use crate::query::{FIELD_PATH_BYTES_MAX, FieldPath};
+use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
+
+/// How far rights allow a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Its address suffices.
+    Unrestricted,
+    /// It must meet one of these. Without any, it is forbidden.
+    Restricted(Vec<Restriction>),
+}
+
+/// The writes that one grant allows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Restriction {
+    /// Create an absent key; with a set, only of its fields.
+    Create(Option<Arc<FieldSet>>),
+    /// Write these fields, and change no others.
+    Fields(Arc<FieldSet>),
+    /// Delete the whole key.
+    Delete,
+}
+
+/// Why a write does not meet a restriction. Nothing was written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteRefusal {
+    /// Choose another key.
+    #[error("the key exists, and this role can only create")]
+    Exists,
+    /// The write is a patch, an edit or a delete.
+    #[error("this role can only create; put a whole document or a value")]
+    NoCreation,
+    /// The removal leaves a part of its key.
+    #[error("this role can only delete whole keys; read the key again, and delete all of it")]
+    LeavesPart,
+    /// Only documents have fields.
+    #[error("this role can only write the fields of documents; put or patch a document")]
+    NoDocument,
+    /// The write has content in a field that is not listed.
+    #[error("this role cannot write the field `{field}`")]
+    Unlisted {
+        /// Its path.
+        field: String,
+    },
+    /// The write removes, hides or reveals a field that is not listed.
+    #[error("this role cannot write the field `{field}`, which this write would change; patch only the other fields")]
+    ChangesUnlisted {
+        /// Its path.
+        field: String,
+    },
+    /// The content of a field has the wrong type, size or value.
+    #[error("this role can write the field `{field}` only with {rule}")]
+    Unfit {
+        /// Its path.
+        field: String,
+        /// What the policy demands.
+        rule: String,
+    },
+    /// An expiry is a delete at a later time.
+    #[error("this role cannot choose an expiry")]
+    Expiry,
+    /// A fencing token would stay, and refuse the writes of others.
+    #[error("this role cannot use a fencing token")]
+    Fence,
+    /// The change could replace what the role must not touch.
+    #[error("in a consistent keyspace, this role can only {advice}")]
+    Unconditional {
+        /// The changes that pass.
+        advice: &'static str,
+    },
+    /// Checks and gets hold other writers off.
+    #[error("a get or a check in a transaction that writes needs the right `write` without `fields=`")]
+    Holds,
+}
+
+impl Restriction {
+    /// Checks a write to a keyspace that merges.
+    ///
+    /// # Errors
+    /// The first rule that it breaks.
+    pub fn check(&self, trial: &TrialWrite<'_>) -> Result<(), WriteRefusal> {
+        match self {
+            Self::Delete => trial.check_delete(),
+            Self::Fields(fields) => trial.check_fields(fields).and_then(|()| trial.check_expiries()),
+            Self::Create(fields) => {
+                trial.check_create()?;
+                fields.as_ref().map_or(Ok(()), |fields| trial.check_fields(fields))?;
+                trial.check_expiries()
+            }
+        }
+    }
+
+    /// Checks a change of a consistent key that arrives at `wall`.
+    ///
+    /// # Errors
+    /// The first rule that it breaks.
+    pub fn check_change(&self, change: &Change, spec: &KeyspaceSpec, wall: WallTime) -> Result<(), WriteRefusal> {
+        let only = |advice| Err(WriteRefusal::Unconditional { advice });
+        let (value, fields) = match (self, change) {
+            (Self::Delete, Change::Delete { .. }) => return Ok(()),
+            (Self::Create(fields), Change::Put { value, condition: Condition::Absent }) => (value, fields.as_ref()),
+            (
+                Self::Fields(fields),
+                Change::Put { value, condition: Condition::Absent } | Change::Patch { patch: value, .. },
+            ) => (value, Some(fields)),
+            (Self::Delete, _) => return only("delete"),
+            (Self::Create(_), _) => return only("put with `if_absent`"),
+            (Self::Fields(_), _) => return only("patch, or put with `if_absent`"),
+        };
+        if value.expires_at.is_some() && !is_default_expiry(spec, value.expires_at, wall) {
+            return Err(WriteRefusal::Expiry);
+        }
+
+        let Some(fields) = fields else { return Ok(()) };
+        let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
+        fields.check_json(text.ok_or(WriteRefusal::NoDocument)?, &mut Path::new())
+    }
+
+    /// Passes if one of `all` passes `check`.
+    ///
+    /// # Errors
+    /// `forbidden`, with the reason of the widest grant.
+    pub fn check_any(all: &[Self], check: impl Fn(&Self) -> Result<(), WriteRefusal>) -> Result<(), RequestError> {
+        let mut shown = None;
+        for restriction in all {
+            let Err(refusal) = check(restriction) else { return Ok(()) };
+            if shown.is_none() || !matches!(restriction, Self::Create(_)) {
+                shown = Some(refusal);
+            }
+        }
+        Err(shown.unwrap_or(WriteRefusal::NoCreation).into())
+    }
+}
+
+impl WriteRefusal {
+    /// Returns the text of a path that a client has chosen, fit for a log.
+    pub(crate) fn name(path: &[String]) -> String {
+        FieldPath::text_of(path).chars().take(FIELD_PATH_BYTES_MAX).filter(|c| !super::is_formatting(*c)).collect()
+    }
+
+    /// Returns the refusal of other content than fields, at the top level or in a parent of listed fields.
+    pub(crate) fn no_object(path: &[String]) -> Self {
+        if path.is_empty() {
+            Self::NoDocument
+        } else {
+            Self::Unfit { field: Self::name(path), rule: "the listed fields inside it".into() }
+        }
+    }
+}
+
+impl From<WriteRefusal> for RequestError {
+    fn from(refusal: WriteRefusal) -> Self {
+        Self::Restricted { reason: refusal.to_string() }
+    }
+}
+
+/// Returns whether the keyspace gives this expiry to a write of that date. Two clocks can have set the two.
+pub(crate) fn is_default_expiry(spec: &KeyspaceSpec, expires_at: Option<WallTime>, date: WallTime) -> bool {
+    let Some(ttl_s) = spec.ttl_s().or(spec.ttl_max_s()) else { return expires_at.is_none() };
+    let default = date.0.saturating_add(1_000 * u64::from(ttl_s));
+    expires_at.is_some_and(|end| end.0.abs_diff(default) <= CLOCK_AHEAD_MS_MAX)
+}

@@ -1,0 +1,201 @@
+//! Honest and forged writes under `create` and `fields=`.
+
+use serde_json::{Value as Json, json};
+
+use super::*;
+use crate::causality::Dot;
+use crate::client::{KeyspaceKind, KeyspaceLayout};
+use crate::document::{merge_patch, whole_write};
+use crate::id::Actor;
+use crate::object::{Conflict, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Value, bind, merge};
+use crate::policy::{Policy, PolicyError};
+
+const NOW: WallTime = WallTime(1 << 30);
+const USER: Actor = Actor::session(20_000, 1);
+const SERVICE: Actor = Actor::session(20_000, 2);
+const SPEC: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::DeleteWins));
+const CREATE: Restriction = Restriction::Create(None);
+
+fn policy(grant: &str, fields: Json) -> Result<Policy, PolicyError> {
+    let issuer = json!({ "url": "https://id.example.com", "audience": "a", "grants": [grant] });
+    Policy::from_json(&json!({ "issuer": { "main": issuer }, "fields": { "f": fields } }).to_string())
+}
+
+fn fields() -> Restriction {
+    let fields = json!({
+        "title": { "type": "string", "max_bytes": 4 },
+        "defects": { "type": "integer", "min": 0, "max": 9 },
+        "tags": { "type": "array", "items": "string", "max_bytes": 9 },
+        "extra": { "type": "object", "max_bytes": 13 },
+        "votes": "number",
+        "place.city": "string",
+    });
+    Restriction::Fields(Arc::clone(policy("write:app fields=f", fields).unwrap().field_set("f").unwrap()))
+}
+
+fn put(json: &str) -> Operation {
+    whole_write(json).unwrap()
+}
+
+fn patch(json: &str) -> Operation {
+    merge_patch(json).unwrap()
+}
+
+fn at(field: &str, operation: Operation) -> Operation {
+    Operation::MapUpdate { field: field.into(), operation: Box::new(operation) }
+}
+
+fn value(json: &'static str) -> Operation {
+    Operation::AddSibling { value: Value::json(json) }
+}
+
+fn delta(actor: Actor, seen: &Object, operation: &Operation) -> Object {
+    let (prev, hlc) = (seen.context().max(actor), seen.hlc_max().next_write(NOW));
+    bind(operation, &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None }, seen)
+        .unwrap()
+}
+
+fn served(before: &Object, operation: &Operation) -> Object {
+    merge(before, &delta(SERVICE, before, operation))
+}
+
+/// Returns `Ok`, or the name of the refusal.
+fn name(result: Result<(), WriteRefusal>) -> String {
+    result.map_or_else(|refusal| format!("{refusal:?}").split(' ').take(1).collect(), |()| "Ok".to_owned())
+}
+
+fn judge(restriction: &Restriction, before: &Object, delta: &Object) -> String {
+    name(restriction.check(&TrialWrite::new(before, delta, &SPEC, NOW)))
+}
+
+#[test]
+fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothing_else() {
+    let (absent, operation) = (Object::default(), put(r#"{"title":"a"}"#));
+    let numbered = Numbered { session: USER, number: 1, operation: &operation, seen: None };
+    let created = numbered.bind(&absent, NOW).unwrap();
+    let (patched, deleted) = (served(&created, &patch(r#"{"title":"b"}"#)), served(&created, &Operation::Delete));
+    for (before, of_another) in [(&absent, "Ok"), (&created, "Exists"), (&patched, "Exists"), (&deleted, "Ok")] {
+        assert_eq!(judge(&CREATE, before, &created), "Ok");
+        assert_eq!(judge(&CREATE, before, &numbered.bind(before, NOW).unwrap()), "Ok");
+        assert_eq!(judge(&CREATE, before, &delta(USER, before, &operation)), of_another);
+    }
+
+    let [first, reused] = ["1", "2"].map(|json| delta(USER, &absent, &value(json)));
+    assert_eq!([judge(&CREATE, &absent, &first), judge(&CREATE, &first, &reused)], ["Ok", "Exists"]);
+    for other in [patch(r#"{"a":1}"#), Operation::CounterAdd { by: 1 }, Operation::Delete] {
+        assert_eq!(judge(&CREATE, &absent, &delta(USER, &absent, &other)), "NoCreation");
+    }
+}
+
+#[test]
+fn merging_and_consistent_keyspaces_take_the_same_json() {
+    for (json, expected) in [
+        (r#"{"title":"\u00e4ä","defects":9,"tags":["a","b"],"extra":{"a":{"b":1}},"place":{"city":"x"}}"#, "Ok"),
+        (r#"{"title":null,"votes":-1.5,"place":{}}"#, "Ok"),
+        (r#"{"state":null}"#, "Unlisted"),
+        (r#"{"place":{"zip":1}}"#, "Unlisted"),
+        (r#"{"place.city":"x"}"#, "Unlisted"),
+        (r#"{"place":null}"#, "Unfit"),
+        (r#"{"title":"ääa"}"#, "Unfit"),
+        (r#"{"title":1}"#, "Unfit"),
+        (r#"{"votes":{"a":1}}"#, "Unfit"),
+        (r#"{"votes":1e999}"#, "Unfit"),
+        (r#"{"defects":10}"#, "Unfit"),
+        (r#"{"defects":-1}"#, "Unfit"),
+        (r#"{"defects":1.5}"#, "Unfit"),
+        (r#"{"tags":["a",1]}"#, "Unfit"),
+        (r#"{"tags":["a","bc"]}"#, "Unfit"),
+        (r#"{"extra":{"a":{"b":12}}}"#, "Unfit"),
+    ] {
+        let absent = Object::default();
+        assert_eq!(judge(&fields(), &absent, &delta(USER, &absent, &put(json))), expected, "{json}");
+        let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
+        assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), expected, "{json}");
+    }
+}
+
+#[test]
+fn no_form_of_write_changes_an_unlisted_field() {
+    let before = served(&Object::default(), &put(r#"{"title":"a","state":1,"place":{"zip":1}}"#));
+    let before = served(&before, &at("state", Operation::CounterAdd { by: 1 }));
+    let bytes = Value { content_type: ContentType::Bytes, ..Value::json("1") };
+    for (operation, expected) in [
+        (patch(r#"{"title":null,"place":{"city":"x"}}"#), "Ok"),
+        (at("votes", Operation::CounterAdd { by: 1 }), "Ok"),
+        (at("tags", Operation::SetAdd { element: Element::Text("a".into()) }), "Ok"),
+        (at("tags", Operation::SetAdd { element: Element::Int(1) }), "Unfit"),
+        (at("defects", Operation::CounterAdd { by: 1 }), "Unfit"),
+        (at("title", Operation::Enable), "Unfit"),
+        (at("votes", value(r#"1,"state":2"#)), "Unfit"),
+        (at("votes", Operation::Put { value: bytes }), "Unfit"),
+        (at("place", value(r#"{"zip":2}"#)), "Unfit"),
+        (value(r#"{"title":"a"}"#), "NoDocument"),
+        (at("state", Operation::CounterAdd { by: 1 }), "Unlisted"),
+        (at("state", Operation::SetRemove { element: Element::Int(1) }), "Unlisted"),
+        (at(MARKER_FIELD, value("1")), "Unlisted"),
+        (at("state", Operation::CounterReset), "ChangesUnlisted"),
+        (at("place", value("{}")), "ChangesUnlisted"),
+        (at(MARKER_FIELD, value("{}")), "ChangesUnlisted"),
+        (at(MARKER_FIELD, Operation::Delete), "ChangesUnlisted"),
+        (patch(r#"{"place":null}"#), "ChangesUnlisted"),
+        (put(r#"{"title":"b"}"#), "ChangesUnlisted"),
+        (Operation::Delete, "ChangesUnlisted"),
+    ] {
+        assert_eq!(judge(&fields(), &before, &delta(USER, &before, &operation)), expected, "{operation:?}");
+    }
+}
+
+#[test]
+fn a_new_document_replaces_a_fragment_but_does_not_revive_it() {
+    let fragment = served(&Object::default(), &patch(r#"{"state":"approved"}"#));
+    for (seen, expected) in [(&fragment, "Ok"), (&Object::default(), "ChangesUnlisted")] {
+        assert_eq!(judge(&fields(), &fragment, &delta(USER, seen, &put("{}"))), expected);
+    }
+}
+
+#[test]
+fn an_expiry_is_that_of_the_keyspace_or_of_the_document() {
+    let expiring = |mut operation: Operation, seconds: Option<u64>| {
+        operation.expire_by_default(seconds.map(|seconds| WallTime(NOW.0 + 1_000 * seconds)));
+        operation
+    };
+    let absent = Object::default();
+    for (ttl_s, seconds, expected) in [
+        (None, Some(5), "Expiry"),
+        (Some(900), Some(900), "Ok"),
+        (Some(900), Some(5), "Expiry"),
+        (Some(900), None, "Expiry"),
+    ] {
+        let created = delta(USER, &absent, &expiring(put("{}"), seconds));
+        assert_eq!(name(CREATE.check(&TrialWrite::new(&absent, &created, &SPEC.with_ttl(ttl_s), NOW))), expected);
+    }
+
+    let before = served(&absent, &expiring(put(r#"{"state":1}"#), Some(900)));
+    for (seconds, expected) in [(900, "Ok"), (5, "Expiry")] {
+        let change = expiring(patch(r#"{"title":"a"}"#), Some(seconds));
+        assert_eq!(judge(&fields(), &before, &delta(USER, &before, &change)), expected);
+    }
+    let expired = served(&absent, &expiring(put(r#"{"state":1}"#), Some(0)));
+    for restriction in [CREATE, fields()] {
+        assert_eq!(judge(&restriction, &expired, &delta(USER, &expired, &put("{}"))), "Ok");
+    }
+}
+
+#[test]
+fn a_policy_with_a_mistake_in_its_fields_is_refused() {
+    for (grant, fields, expected) in [
+        ("write:app fields=g", json!({}), "no `[fields.g]`"),
+        ("read:app fields=f", json!({}), "only writes"),
+        ("write:app fields=f keys={user}", json!({}), "before"),
+        ("read:app", json!({ "a": "text" }), "unknown variant"),
+        ("read:app", json!({ "a": { "b": "string" } }), "quote a path"),
+        ("read:app", json!({ "a": { "type": "string", "max_len": 1 } }), "unknown field"),
+        ("read:app", json!({ "a": { "type": "string", "max": 1 } }), "for a number"),
+        ("read:app", json!({ "a": { "type": "number", "min": 1.5, "max": 1 } }), "greater"),
+        ("read:app", json!({ "a": { "type": "array", "items": "array" } }), "`items`"),
+        ("read:app", json!({ "a": "object", "a.b": "string" }), "inside"),
+    ] {
+        let error = policy(grant, fields).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

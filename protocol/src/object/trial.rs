@@ -1,0 +1,258 @@
+//! The trial of a restricted write: what its delta brings, and what it does to a copy of its key.
+//!
+//! Shape: *content* is checked in the delta, whether it would show or not, because a later removal can reveal it. *Removals* are
+//! checked by comparing the unlisted fields before and after the merge.
+//! Source: docs/design/login.md#restricted-writes.
+//! Invariant: the copy has all events of other actors that the delta names, so no replica loses more than the copy does.
+
+use std::collections::BTreeMap;
+
+use crate::access::{WriteRefusal, is_default_expiry};
+use crate::client::KeyspaceSpec;
+use crate::document::element_json;
+use crate::json;
+use crate::object::body::Body;
+use crate::object::join::DotStore;
+use crate::object::keyed::Keyed;
+use crate::object::projection::shown_entries;
+use crate::object::{ContentType, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
+use crate::policy::{FieldEntry, FieldRule, FieldSet, measure};
+use crate::time::WallTime;
+
+/// A delta that was merged into a copy of its key, for `Restriction::check`.
+#[derive(Debug)]
+pub struct TrialWrite<'a> {
+    before: &'a Object,
+    /// The body of the delta, without the resets of known additions.
+    content: Body,
+    after: Object,
+    spec: &'a KeyspaceSpec,
+    wall: WallTime,
+}
+
+impl<'a> TrialWrite<'a> {
+    /// Tries `delta` on `before`, the whole key as a quorum shows it at `wall`.
+    #[must_use]
+    pub fn new(before: &'a Object, delta: &Object, spec: &'a KeyspaceSpec, wall: WallTime) -> Self {
+        Self { before, content: content_of(&delta.body, &before.body), after: merge(before, delta), spec, wall }
+    }
+
+    pub(crate) fn check_delete(&self) -> Result<(), WriteRefusal> {
+        // A repeated delete changes nothing, also if the owner has written the key again.
+        let is_whole = self.is_absent(&self.after) || self.view(&self.after) == self.view(self.before);
+        if is_whole { Ok(()) } else { Err(WriteRefusal::LeavesPart) }
+    }
+
+    pub(crate) fn check_create(&self) -> Result<(), WriteRefusal> {
+        let marker = self.content.map.get(&MARKER_FIELD.to_owned());
+        let is_document = marker.is_some_and(is_empty_object) && own_part(&self.content).is_empty();
+        if self.is_repetition() {
+            Ok(())
+        } else if !self.is_absent(self.before) {
+            Err(WriteRefusal::Exists)
+        } else if is_document || self.content.live_types().eq([TypeTag::Register]) {
+            Ok(())
+        } else {
+            Err(WriteRefusal::NoCreation)
+        }
+    }
+
+    pub(crate) fn check_fields(&self, fields: &FieldSet) -> Result<(), WriteRefusal> {
+        check_content(&self.content, fields, &mut Path::new())?;
+
+        let both = [self.before, &self.after];
+        let views = both.map(|object| self.view(object));
+        let shown = views.each_ref().map(|view| shown_unlisted(view, fields, &[]));
+        check_equal(&shown)?;
+        // A new document may replace what a deleted or expired one has left.
+        if !self.is_absent(self.before) {
+            check_equal(&both.map(|object| stored_unlisted(&object.body, fields, &[])))?;
+        }
+
+        // Under `delete_wins`, all fields end with the marker. A concurrent write of the same session could remove a new one.
+        let changes_marker = self.before.marker() != self.after.marker();
+        shown[0].keys().next().filter(|_| changes_marker).map_or(Ok(()), |path| Err(changes(path)))
+    }
+
+    /// Checks that each value has the expiry of its keyspace, or one that its document or its field has now.
+    pub(crate) fn check_expiries(&self) -> Result<(), WriteRefusal> {
+        let (conflict, date) = (self.spec.conflict(), self.content.hlc_max().wall().min(self.wall));
+        let of_document = self.before.document_lifetime(conflict, self.wall).map(|lifetime| lifetime.expires_at);
+
+        let mut places = vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
+        while let Some((new, old)) = places.pop() {
+            let is_allowed = |end: Option<WallTime>| {
+                let has_it = |old: &Body| {
+                    let mark = old.expiry_mark().map(|(_, mark)| mark);
+                    shown_entries(old, conflict, self.wall).chain(mark).any(|entry| entry.value.expires_at == end)
+                };
+                is_default_expiry(self.spec, end, date) || of_document == Some(end) || old.is_some_and(has_it)
+            };
+            if !new.register.iter().all(|(_, entry)| is_allowed(entry.value.expires_at)) {
+                return if self.is_repetition() { Ok(()) } else { Err(WriteRefusal::Expiry) };
+            }
+            places.extend(new.map.iter().map(|(name, field)| (field, old.and_then(|old| old.map.get(name)))));
+        }
+        Ok(())
+    }
+
+    /// Known dots do not prove a repetition, because a reused dot can carry a greater value.
+    fn is_repetition(&self) -> bool {
+        self.after == *self.before
+    }
+
+    fn is_absent(&self, object: &Object) -> bool {
+        object.is_absent(self.spec.conflict(), self.wall)
+    }
+
+    fn view(&self, object: &Object) -> View {
+        object.view(self.spec.conflict(), self.wall)
+    }
+}
+
+fn content_of(delta: &Body, before: &Body) -> Body {
+    let absent = Body::default();
+    let counter = delta.counter.only(|actor, cell| {
+        let (named, known) = (cell.totals(), before.counter.cell(actor).totals());
+        cell.is_live() || named.p > known.p || named.n > known.n
+    });
+    let map = delta.map.parts(&|name, field| content_of(field, before.map.get(name).unwrap_or(&absent)));
+    Body { counter, map, ..own_part(delta) }
+}
+
+/// Returns a place without its fields.
+fn own_part(body: &Body) -> Body {
+    let Body { register, flag, set, marks, counter, map: _ } = body;
+    Body {
+        register: register.clone(),
+        flag: flag.clone(),
+        set: set.clone(),
+        marks: marks.clone(),
+        counter: counter.clone(),
+        map: Keyed::default(),
+    }
+}
+
+/// Returns whether a place has no other content than values that pass `test`.
+fn has_only_values(body: &Body, test: impl Fn(&Value) -> bool) -> bool {
+    let Body { register, flag, set, marks, counter, map } = body;
+    let is_register = flag.is_empty() && set.is_empty() && marks.is_empty() && counter.is_empty() && map.is_empty();
+    is_register && register.iter().all(|(_, entry)| test(&entry.value))
+}
+
+fn is_empty_object(body: &Body) -> bool {
+    has_only_values(body, |value| json_text(value) == Some("{}"))
+}
+
+fn json_text(value: &Value) -> Option<&str> {
+    str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json)
+}
+
+/// Checks the content at the top level, or in a parent of listed fields.
+fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), WriteRefusal> {
+    let (own, is_top) = (own_part(body), path.is_empty());
+    let is_object = if is_top { own.is_empty() } else { is_empty_object(&own) };
+    if !is_object {
+        return Err(WriteRefusal::no_object(path));
+    }
+    for (name, field) in body.map.iter() {
+        path.push(name.clone());
+        match fields.get(name) {
+            None if is_top && name == MARKER_FIELD && is_empty_object(field) => {}
+            None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
+            Some(FieldEntry::Parent(inner)) => check_content(field, inner, path)?,
+            Some(FieldEntry::Listed(rule)) => rule.check(is_admitted(field, rule), json_bytes(field, measure), path)?,
+        }
+        path.pop();
+    }
+    Ok(())
+}
+
+fn is_admitted(field: &Body, rule: &FieldRule) -> bool {
+    let Body { register: _, flag, set: _, marks: _, counter, map } = field;
+    field.written().all(|(_, entry)| json_text(&entry.value).map_or(rule.admits_bytes(), |text| rule.admits(text)))
+        && (flag.is_empty() || rule.admits("true"))
+        && edited_elements(field).is_none_or(|array| rule.admits(&array))
+        && (counter.is_empty() || rule.admits_additions())
+        && (map.is_empty() || rule.admits("{}"))
+}
+
+/// Returns the added and the removed elements as one JSON array.
+fn edited_elements(field: &Body) -> Option<String> {
+    let elements = field.set.iter().chain(field.marks.iter()).map(|(element, _)| element_json(element));
+    field.has_element_edits().then(|| json::array(elements))
+}
+
+/// Returns the length of a field's content as JSON. `value_bytes` measures the values of the field itself.
+fn json_bytes(field: &Body, value_bytes: fn(&str) -> usize) -> usize {
+    let Body { register, flag, set: _, marks: _, counter, map } = field;
+    let values = register.iter().map(|(_, entry)| json_text(&entry.value).map_or(entry.value.bytes.len(), value_bytes));
+    let additions = counter.iter().map(|(_, cell)| cell.value().to_string().len());
+    let members = map.iter().map(|(name, inner)| json::quoted(name).len() + ":,".len() + json_bytes(inner, str::len));
+    values.chain(additions).chain(members).sum::<usize>()
+        + usize::from(!map.is_empty())
+        + flag.len() * "true".len()
+        + edited_elements(field).map_or(0, |array| array.len())
+}
+
+/// Returns what is stored outside of the listed fields, by path.
+fn stored_unlisted(body: &Body, fields: &FieldSet, path: &[String]) -> BTreeMap<Path, Body> {
+    let mut found = BTreeMap::new();
+    for (name, field) in body.map.iter().filter(|(name, _)| !path.is_empty() || *name != MARKER_FIELD) {
+        match fields.get(name) {
+            None => _ = found.insert(child(path, name), field.clone()),
+            Some(FieldEntry::Parent(inner)) => found.extend(stored_unlisted(field, inner, &child(path, name))),
+            Some(FieldEntry::Listed(_)) => {}
+        }
+    }
+
+    // Beside unlisted fields even `{}` counts, because it could come to hide them.
+    let own = own_part(body);
+    let is_alone = !found.values().any(Body::is_live);
+    if !has_only_values(&own, |value| is_alone && (value.is_placeholder() || value.is_emptied())) {
+        found.insert(path.to_vec(), own);
+    }
+    found
+}
+
+/// Returns what a document shows outside of the listed fields, by path. Of several types it shows the last.
+fn shown_unlisted<'a>(view: &'a View, fields: &FieldSet, path: &[String]) -> BTreeMap<Path, &'a View> {
+    let mut found = BTreeMap::new();
+    match view {
+        View::Absent => {}
+        View::Register { values } if values.iter().all(Value::is_placeholder) => {}
+        View::Register { .. } | View::Flag(_) | View::Set(_) | View::Counter(_) => {
+            _ = found.insert(path.to_vec(), view)
+        }
+        View::Conflict(views) => {
+            found = views.last().map(|last| shown_unlisted(last, fields, path)).unwrap_or_default()
+        }
+        View::Map(members) => {
+            for (name, last) in members.iter().filter_map(|(name, views)| Some((name, views.last()?))) {
+                match fields.get(name) {
+                    None => _ = found.insert(child(path, name), last),
+                    Some(FieldEntry::Parent(inner)) => found.extend(shown_unlisted(last, inner, &child(path, name))),
+                    Some(FieldEntry::Listed(_)) => {}
+                }
+            }
+        }
+    }
+    found
+}
+
+fn child(path: &[String], name: &str) -> Path {
+    path.iter().cloned().chain([name.to_owned()]).collect()
+}
+
+fn check_equal<T: PartialEq>([before, after]: &[BTreeMap<Path, T>; 2]) -> Result<(), WriteRefusal> {
+    let changed = before.keys().chain(after.keys()).find(|path| before.get(*path) != after.get(*path));
+    changed.map_or(Ok(()), |path| Err(changes(path)))
+}
+
+fn changes(path: &[String]) -> WriteRefusal {
+    if path.is_empty() {
+        WriteRefusal::NoDocument
+    } else {
+        WriteRefusal::ChangesUnlisted { field: WriteRefusal::name(path) }
+    }
+}

@@ -1,0 +1,181 @@
+//! Field sets: the fields that a grant with `fields=NAME` may write, with their types and limits.
+//!
+//! Shape: a tree of names. A leaf is a *listed* field with its rule, and an inner node a *parent*.
+//! Source: docs/write-rules.md. Invariant: no listed field lies inside another.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Number, Value as Json};
+
+use crate::access::WriteRefusal;
+use crate::json;
+use crate::object::{MARKER_FIELD, Path};
+use crate::query::FieldPath;
+
+/// The fields that may be written in a document, or in one of its objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FieldSet(BTreeMap<String, FieldEntry>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FieldEntry {
+    Listed(FieldRule),
+    Parent(FieldSet),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FieldRule {
+    #[serde(rename = "type")]
+    kind: FieldType,
+    items: Option<FieldType>,
+    max_bytes: Option<usize>,
+    min: Option<Number>,
+    max: Option<Number>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum FieldType {
+    String,
+    Number,
+    Integer,
+    Boolean,
+    Array,
+    Object,
+    Any,
+}
+
+impl FieldSet {
+    /// Lists one more field, given as in the policy file.
+    pub(super) fn add(&mut self, path: &str, rule: &Json) -> Result<(), String> {
+        let (path, rule) = (FieldPath::parse(path).map_err(|error| error.to_string())?, FieldRule::parse(rule)?);
+        let parts = path.fields().split_last().filter(|_| path.fields()[0] != MARKER_FIELD);
+        let (name, parents) = parts.ok_or("the name U+0000 is reserved")?;
+
+        let mut set = self;
+        for parent in parents {
+            set = match set.0.entry(parent.clone()).or_insert_with(|| FieldEntry::Parent(Self::default())) {
+                FieldEntry::Parent(inner) => inner,
+                FieldEntry::Listed(_) => return Err(NESTED.into()),
+            };
+        }
+        if set.0.insert(name.clone(), FieldEntry::Listed(rule)).is_some() { Err(NESTED.into()) } else { Ok(()) }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&FieldEntry> {
+        self.0.get(name)
+    }
+
+    /// Checks a JSON object or a merge patch at `path`. A name that comes twice is checked twice.
+    pub(crate) fn check_json(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
+        for (name, value) in json::members(text, FIELDS_COUNT_MAX).map_err(|_| WriteRefusal::no_object(path))? {
+            let entry = self.get(&name);
+            path.push(name);
+            match entry {
+                None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
+                Some(FieldEntry::Parent(inner)) => inner.check_json(value, path)?,
+                Some(FieldEntry::Listed(rule)) => rule.check(rule.admits(value), measure(value), path)?,
+            }
+            path.pop();
+        }
+        Ok(())
+    }
+}
+
+impl FieldRule {
+    fn parse(written: &Json) -> Result<Self, String> {
+        let table = if written.is_string() { serde_json::json!({ "type": written }) } else { written.clone() };
+        if table.get("type").is_none() {
+            return Err("expected a type, or a table with `type`; quote a path that contains dots".into());
+        }
+        let rule: Self = serde_json::from_value(table).map_err(|error| error.to_string())?;
+
+        let is_nested = |items| matches!(items, FieldType::Array | FieldType::Object | FieldType::Any);
+        if rule.items.is_some_and(|items| rule.kind != FieldType::Array || is_nested(items)) {
+            Err("`items` is for an array, and is string, number, integer or boolean".into())
+        } else if rule.has_bounds() && !matches!(rule.kind, FieldType::Number | FieldType::Integer) {
+            Err("`min` and `max` are for a number or an integer".into())
+        } else if rule.min.as_ref().is_some_and(|min| !rule.is_within_bounds(&min.to_string())) {
+            Err("`min` is greater than `max`".into())
+        } else {
+            Ok(rule)
+        }
+    }
+
+    /// Returns whether a text is valid JSON with the type and the bounds of this field, or `null`.
+    pub(crate) fn admits(&self, text: &str) -> bool {
+        let has_items = |items: FieldType| {
+            let mut all_fit = true;
+            json::each_element(text, &mut |item| all_fit &= items.includes(item)).is_ok() && all_fit
+        };
+        let value = text.trim_ascii();
+        let fits = || self.kind.includes(value) && self.is_within_bounds(value) && self.items.is_none_or(has_items);
+        serde_json::from_str::<IgnoredAny>(text).is_ok() && (value == "null" || fits())
+    }
+
+    /// Returns whether the field takes values that are not JSON.
+    pub(crate) fn admits_bytes(&self) -> bool {
+        self.kind == FieldType::Any
+    }
+
+    /// Returns whether the field takes additions. Concurrent ones could leave any bounds.
+    pub(crate) fn admits_additions(&self) -> bool {
+        self.kind.includes("0") && !self.has_bounds()
+    }
+
+    /// Refuses content at `path` that is not admitted, or has too many bytes.
+    pub(crate) fn check(&self, is_admitted: bool, bytes: usize, path: &[String]) -> Result<(), WriteRefusal> {
+        if is_admitted && self.max_bytes.is_none_or(|max| bytes <= max) {
+            return Ok(());
+        }
+        let mut parts = vec![format!("type {:?}", self.kind)];
+        parts.extend(self.items.map(|items| format!("items {items:?}")));
+        parts.extend(self.min.as_ref().map(|min| format!("min {min}")));
+        parts.extend(self.max.as_ref().map(|max| format!("max {max}")));
+        parts.extend(self.has_bounds().then(|| "no additions".to_owned()));
+        parts.extend(self.max_bytes.map(|max| format!("at most {max} bytes")));
+        Err(WriteRefusal::Unfit { field: WriteRefusal::name(path), rule: parts.join(", ").to_lowercase() })
+    }
+
+    const fn has_bounds(&self) -> bool {
+        self.min.is_some() || self.max.is_some()
+    }
+
+    fn is_within_bounds(&self, number: &str) -> bool {
+        let compare = |bound: &Number| match (number.parse::<i64>(), bound.as_i64()) {
+            (Ok(number), Some(bound)) => Some(number.cmp(&bound)),
+            _ => number.parse::<f64>().ok()?.partial_cmp(&bound.as_f64()?),
+        };
+        self.min.as_ref().is_none_or(|min| compare(min).is_some_and(Ordering::is_ge))
+            && self.max.as_ref().is_none_or(|max| compare(max).is_some_and(Ordering::is_le))
+    }
+}
+
+impl FieldType {
+    /// Returns whether valid JSON without white space around it has this type.
+    fn includes(self, value: &str) -> bool {
+        match self {
+            Self::String => value.starts_with('"'),
+            Self::Number => value.parse::<f64>().is_ok_and(f64::is_finite),
+            Self::Integer => value.parse::<i64>().is_ok(),
+            Self::Boolean => matches!(value, "true" | "false"),
+            Self::Array => value.starts_with('['),
+            Self::Object => value.starts_with('{'),
+            Self::Any => true,
+        }
+    }
+}
+
+/// Returns what a JSON value counts against `max_bytes`. White space around it counts, because it is stored.
+pub(crate) fn measure(text: &str) -> usize {
+    let padding = text.len() - text.trim_ascii().len();
+    let string = serde_json::from_str::<Option<String>>(&json::well_formed(text));
+    string.map_or(text.len(), |string| padding + string.unwrap_or_default().len())
+}
+
+/// Most fields of a set: as many as one write can have.
+pub(super) const FIELDS_COUNT_MAX: usize = crate::object::PATCH_PARTS_MAX;
+const NESTED: &str = "a listed field cannot lie inside another one";
