@@ -76,10 +76,19 @@ impl Watching {
     /// Returns the next request, for any node.
     #[must_use]
     pub fn request(&self) -> DataRequest {
+        self.request_within(None, None)
+    }
+
+    /// Returns the next request for the keys of a collection from `from` on, and before `to`. The range may narrow from one
+    /// request to the next. A wider one needs a new `Watching`.
+    #[must_use]
+    pub fn request_within(&self, from: Option<Bytes>, to: Option<Bytes>) -> DataRequest {
         let place = self.place.clone();
         match &self.stage {
             Stage::Beginning { .. } => DataRequest::Watch(Watch::new(place, None)),
-            Stage::Following { cursor } => DataRequest::Watch(Watch::new(place, Some(cursor.clone()))),
+            Stage::Following { cursor } => {
+                DataRequest::Watch(Watch { from, to, ..Watch::new(place, Some(cursor.clone())) })
+            }
             Stage::Listing { .. } if !place.key.is_empty() => {
                 DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })
             }
@@ -92,8 +101,8 @@ impl Watching {
                 limit: PAGE_ROWS,
                 values: true,
                 r: None,
-                from: None,
-                to: None,
+                from,
+                to,
                 level: None,
             }),
         }
@@ -161,7 +170,7 @@ mod tests {
     }
 
     fn changes(rows: Vec<Row>, cursor: Option<&'static str>) -> ClientResponse {
-        ClientResponse::Changes(Changes { rows, cursor: cursor.map(Into::into), horizon: Day::NONE })
+        ClientResponse::Changes(Changes { rows, cursor: cursor.map(Into::into), horizon: Day::NONE, has_more: false })
     }
 
     fn page(rows: Vec<Row>, cursor: Option<&'static str>, complete: bool) -> ClientResponse {

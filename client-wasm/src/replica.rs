@@ -41,8 +41,8 @@ use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Day, Hlc, Instant, Now, WallTime};
 
 use delivery::Delivery;
-pub use held::Collection;
 use held::Held;
+pub use held::{Collection, KeyRange};
 use journal::{Journal, Record};
 pub use journal::{StoredRecord, Table};
 use minting::Minter;
@@ -83,8 +83,8 @@ pub enum Input {
     Keyspace(KeyspaceInfo),
     /// A keyspace was dropped, and no other one has its name.
     Dropped(KeyspaceId),
-    /// Hold this collection offline.
-    Hold(Collection),
+    /// Hold these keys of a collection offline, and no others. The range must not be empty.
+    Hold(Collection, KeyRange),
     /// Stop holding this collection. Writes to it that are still open are sent all the same.
     Release(Collection),
     /// Forget a write that was given up.
@@ -114,7 +114,7 @@ pub enum Input {
     },
     /// A node sent the states of some keys.
     Told(Told),
-    /// A subscription has sent the whole collection.
+    /// A subscription has sent the whole range.
     CaughtUp {
         collection: Collection,
         /// Where the subscription continues after a new connection.
@@ -162,7 +162,7 @@ pub enum Effect {
     Changed(Place),
     /// The page with this start was written or removed.
     PageChanged(Place),
-    /// The collection became held or complete, or is no longer held.
+    /// The collection became held or complete, has another range, or is no longer held.
     CollectionChanged(Collection),
     /// The state of a local write changed.
     Resolved {
@@ -282,7 +282,7 @@ impl Replica {
             Input::Write(write) => self.write(now, write, None, out),
             Input::Keyspace(info) => self.know(info, out),
             Input::Dropped(id) => self.dropped(now.instant, id, out),
-            Input::Hold(collection) => self.hold(collection, out),
+            Input::Hold(collection, range) => self.hold(collection, range, out),
             Input::Release(collection) => self.release(&collection, out),
             Input::Discard(id) => self.discard(id),
             Input::Retry(id, write) => self.retry(now, id, write, out),

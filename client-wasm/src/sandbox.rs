@@ -135,7 +135,7 @@ impl Sandbox {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
-                let changes = Changes { rows: Vec::new(), cursor: watch.cursor, horizon: Day::NONE };
+                let changes = Changes { rows: Vec::new(), cursor: watch.cursor, horizon: Day::NONE, has_more: false };
                 self.respond(connection, request, Ok(ClientResponse::Changes(changes)));
             }
         }
@@ -178,15 +178,24 @@ impl Sandbox {
                 self.write(connection, &write, wall).map(ClientResponse::Written)
             }
             ClientRequest::Data(DataRequest::Scan(Scan {
-                keyspace, scope: ScanScope::Collection(collection), ..
+                keyspace,
+                scope: ScanScope::Collection(collection),
+                from,
+                to,
+                ..
             })) => {
-                let is_in = |place: &&Place| place.keyspace == keyspace && place.collection == collection;
+                let is_in = |place: &&Place| {
+                    place.keyspace == keyspace
+                        && place.collection == collection
+                        && is_between(&place.key, from.as_ref(), to.as_ref())
+                };
                 let rows = self.objects.keys().filter(is_in).map(|place| self.row(place)).collect();
                 Ok(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }))
             }
             ClientRequest::Data(DataRequest::Watch(watch)) => {
                 // The sandbox has no timers, so a short deadline is over at once.
-                let lapsed = Changes { rows: Vec::new(), cursor: watch.cursor.clone(), horizon: Day::NONE };
+                let lapsed =
+                    Changes { rows: Vec::new(), cursor: watch.cursor.clone(), horizon: Day::NONE, has_more: false };
                 let lapsed = (call.deadline_ms <= crate::tab::DEADLINE_MS).then_some(lapsed);
                 let Some(changes) = self.changes(&watch).or(lapsed) else {
                     if let Some(open) = self.connections.get_mut(&connection) {
@@ -287,20 +296,24 @@ impl Sandbox {
     }
 
     /// Returns the changes after a watch's cursor; `None` if there are none yet.
-    fn changes(&self, Watch { place, cursor, .. }: &Watch) -> Option<Changes> {
+    fn changes(&self, Watch { place, cursor, from: least, to, .. }: &Watch) -> Option<Changes> {
         let here = Some(Bytes::copy_from_slice(&(self.feed.len() as u64).to_be_bytes()));
-        let Some(cursor) = cursor else { return Some(Changes { rows: Vec::new(), cursor: here, horizon: Day::NONE }) };
+        let Some(cursor) = cursor else {
+            return Some(Changes { rows: Vec::new(), cursor: here, horizon: Day::NONE, has_more: false });
+        };
         let from = cursor[..].try_into().map(u64::from_be_bytes).ok().and_then(|from| usize::try_from(from).ok());
         let Some(behind) = from.and_then(|from| self.feed.get(from..)) else {
-            return Some(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE });
+            return Some(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE, has_more: false });
         };
         let is_in = |changed: &&Place| {
             let is_there = changed.keyspace == place.keyspace && changed.collection == place.collection;
-            is_there && (place.key.is_empty() || changed.key == place.key)
+            is_there
+                && (place.key.is_empty() || changed.key == place.key)
+                && is_between(&changed.key, least.as_ref(), to.as_ref())
         };
         let changed: BTreeSet<&Place> = behind.iter().filter(is_in).collect();
         let rows: Vec<Row> = changed.into_iter().map(|place| self.row(place)).collect();
-        (!rows.is_empty()).then_some(Changes { rows, cursor: here, horizon: Day::NONE })
+        (!rows.is_empty()).then_some(Changes { rows, cursor: here, horizon: Day::NONE, has_more: false })
     }
 
     fn row(&self, place: &Place) -> Row {
@@ -310,13 +323,17 @@ impl Sandbox {
     }
 }
 
+fn is_between(key: &Bytes, from: Option<&Bytes>, to: Option<&Bytes>) -> bool {
+    from.is_none_or(|from| from <= key) && to.is_none_or(|to| key < to)
+}
+
 #[cfg(test)]
 mod tests {
     use shoal_protocol::object::{Operation, View};
     use shoal_protocol::time::{Instant, Now};
 
     use super::*;
-    use crate::replica::{Basis, Collection, Input, LocalWrite, WriteId};
+    use crate::replica::{Basis, Collection, Input, KeyRange, LocalWrite, WriteId};
     use crate::tab::{Action, Tab};
 
     const NOW: Now = Now { instant: Instant(0), wall: WallTime(1_000 * 86_400_000) };
@@ -383,7 +400,7 @@ mod tests {
             rig.tabs.push((Tab::load(Vec::new(), None, 1, &mut Vec::new()).unwrap(), connection));
             rig.act(index, |tab, out| tab.opened(NOW, None, out));
             rig.act(index, |tab, out| tab.look_up(1, KeyspaceName::new("app").unwrap(), out));
-            rig.act(index, |tab, out| tab.handle(NOW, Input::Hold(collection.clone()), out));
+            rig.act(index, |tab, out| tab.handle(NOW, Input::Hold(collection.clone(), KeyRange::all()), out));
         }
 
         let place = Place { keyspace: KeyspaceId(1), collection: "list".into(), key: "milk".into() };

@@ -66,7 +66,7 @@ pub enum Action {
     Changed(Place),
     /// The page with this start was written or removed.
     PageChanged(Place),
-    /// The collection became held or complete, or is no longer held.
+    /// The collection became held or complete, has another range, or is no longer held.
     CollectionChanged(Collection),
     /// The state of a held collection's subscription.
     Subscription(Collection, SubscriptionState),

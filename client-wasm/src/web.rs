@@ -27,8 +27,8 @@ use wasm_bindgen::prelude::*;
 use self::json::{list, members};
 use crate::plain::{self, Plain};
 use crate::replica::{
-    Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table,
-    WriteError, WriteId,
+    Basis, Collection, EntryId, Failure, Input, KeyRange, LocalWrite, Outcome, Reading, StoreError, StoredRecord,
+    Table, WriteError, WriteId,
 };
 use crate::tab::{Action, QueryResult, SubscriptionState, Tab};
 
@@ -150,13 +150,14 @@ impl Engine {
         Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, level, out)))
     }
 
-    /// Starts to hold a collection offline, or stops that.
+    /// Holds the keys of a collection from `from` on and before `to` offline. An empty range releases it.
     ///
     /// # Errors
     /// The keyspace was never looked up.
-    pub fn hold(&mut self, place: Array, is_held: bool) -> Result<Array, JsValue> {
+    pub fn hold(&mut self, place: Array, from: Uint8Array, to: Uint8Array) -> Result<Array, JsValue> {
         let collection = Collection::of(&self.place(&place)?);
-        let input = if is_held { Input::Hold(collection) } else { Input::Release(collection) };
+        let range = KeyRange { from: from.to_vec().into(), to: to.to_vec().into() };
+        let input = if range.is_empty() { Input::Release(collection) } else { Input::Hold(collection, range) };
         Ok(self.act(|tab, now, out| tab.handle(now, input, out)))
     }
 
@@ -217,7 +218,7 @@ impl Engine {
         read().into()
     }
 
-    /// Describes a collection: whether it is complete, and the number of its `Conflict`. With `is_whole`, also its pages
+    /// Describes a collection: the bounds of its listed range if it has one, and the number of its `Conflict`. With `is_whole`, also its pages
     /// as pairs of start and bytes, and the keys that have open writes. Returns nothing for an unknown keyspace.
     #[must_use]
     pub fn collection(&self, place: Array, is_whole: bool) -> Option<Array> {
@@ -232,7 +233,8 @@ impl Engine {
             }
         }
         let conflict = self.conflict(collection.keyspace) as u8;
-        Some(array(&[replica.is_complete(&collection).into(), conflict.into(), pages.into(), keys.into()]))
+        let listed = replica.listed(&collection).map(|range| array(&[bytes(&range.from), bytes(&range.to)]));
+        Some(array(&[listed.into(), conflict.into(), pages.into(), keys.into()]))
     }
 
     /// Returns the known keyspaces as JSON, with `name`, `layout`, and `conflict` if that is `delete_wins`.

@@ -23,15 +23,21 @@ pub struct Watch {
     /// The cursor. `None` requests a cursor for the present, which is served at once.
     pub cursor: Option<Bytes>,
     /// Watch all keys of the keyspace in this partition; `place` then has neither collection nor key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub partition: Option<u16>,
+    /// Only this key and greater ones. The cursor also passes the changes of other keys, so a wider range needs a new one.
+    #[serde(default)]
+    pub from: Option<Bytes>,
+    /// Only keys less than this one.
+    #[serde(default)]
+    pub to: Option<Bytes>,
 }
 
 impl Watch {
     /// Asks for all changes of a key or a collection after `cursor`.
     #[must_use]
     pub const fn new(place: Place, cursor: Option<Bytes>) -> Self {
-        Self { place, cursor, partition: None }
+        Self { place, cursor, partition: None, from: None, to: None }
     }
 }
 
@@ -45,8 +51,11 @@ pub struct Changes {
     /// gone or have dropped the changes after it. Request a new cursor, and then read the current content.
     pub cursor: Option<Bytes>,
     /// As in `Got`, for each row.
-    #[serde(default, skip_serializing_if = "Day::is_none")]
+    #[serde(default)]
     pub horizon: Day,
+    /// Whether so many keys have changed, also outside of the watch's range, that the node may have left some to the next request.
+    #[serde(default)]
+    pub has_more: bool,
 }
 
 /// Returns a cursor without its *receipt*, by which a node leaves out the states that it has sent before. A client that does not

@@ -302,7 +302,12 @@ mod tests {
     }
 
     fn changes(cursor: Option<&'static str>) -> ClientResponse {
-        ClientResponse::Changes(Changes { rows: Vec::new(), cursor: cursor.map(Into::into), horizon: Day::NONE })
+        ClientResponse::Changes(Changes {
+            rows: Vec::new(),
+            cursor: cursor.map(Into::into),
+            horizon: Day::NONE,
+            has_more: false,
+        })
     }
 
     fn watcher(from: WatchFrom, responses: Vec<ClientResponse>) -> Watcher<Scripted> {
@@ -349,7 +354,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_receipt_is_not_stored_and_does_not_outlast_a_listing() {
         let cursor = Some([&[RECEIPT_TAG; RECEIPT_BYTES][..], b"newer"].concat().into());
-        let response = ClientResponse::Changes(Changes { rows: Vec::new(), cursor, horizon: Day::NONE });
+        let response =
+            ClientResponse::Changes(Changes { rows: Vec::new(), cursor, horizon: Day::NONE, has_more: false });
         for (from, has_receipt) in [(WatchFrom::Now, true), (WatchFrom::Current, false)] {
             let mut watcher = watcher(from, vec![response.clone(); 256]);
             watcher.begin().await.unwrap();

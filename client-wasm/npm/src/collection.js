@@ -7,6 +7,7 @@ import { stringify } from './json.js';
 import { Live, liveTotals, select, totalsOf } from './live.js';
 import { Observable, nextTask } from './observable.js';
 import { Query, check } from './query.js';
+import { keptRange, rangeOf, shownRange } from './range.js';
 import { projectionOf, rowOf } from './views.js';
 
 // Most rows in one call of a feed's listener, and the time after which the next call waits for another task.
@@ -44,15 +45,20 @@ export class Source extends Observable {
     return this.source.error;
   }
 
+  get range() {
+    return this.source.isKept ? shownRange(this.source.range) : null;
+  }
+
   getSnapshot = () => this.state;
 
   async loaded({ signal, onProgress } = {}) {
-    const { rows, name, keep, until } = this.#access;
-    if (!name) throw new ShoalError('bad_request', 'the path names no collection');
+    const { rows, until } = this.#access;
+    await this.#keep(rows.range);
     const stop = rows.subscribe(() => onProgress?.(rows.size));
-    await keep(true);
-    await until(() => rows.isComplete || rows.refusal, signal).finally(stop);
-    if (!rows.isComplete) throw rows.refusal;
+    let failure;
+    await until(() => rows.isComplete || (failure = rows.failure) || !rows.isKept, signal).finally(stop);
+    if (failure) throw failure;
+    if (!rows.isComplete) rows.checkKept();
     return this;
   }
 
@@ -61,8 +67,12 @@ export class Source extends Observable {
     return this.#levels.get(name);
   }
 
+  keep(range) {
+    this.#keep(keptRange(range));
+  }
+
   release() {
-    this.#access.keep(false);
+    this.#access.keep();
   }
 
   async find(query, options) {
@@ -70,7 +80,7 @@ export class Source extends Observable {
     const checked = new Query(query, name);
     for (const { name } of checked.aggregates) check(false, name, 'aggregates return no rows; use `aggregate`');
     const { local, remote, digits } = this.#formOf(checked);
-    if (await this.#mustAsk(options)) return find(ask, query, options?.signal, remote, digits);
+    if (await this.#mustAsk(checked, options)) return find(ask, query, options?.signal, remote, digits);
     const page = await select(name, rows, checked, local);
     return { ...page, complete: true, index: null, examined: rows.size, fromCache: this.state !== 'live' };
   }
@@ -84,7 +94,7 @@ export class Source extends Observable {
     const checked = new Query(query, name);
     checkUnlimited(checked);
     check(!query?.select, 'count', 'a count returns no rows; remove `select`');
-    const { result } = await ((await this.#mustAsk(options)) ? aggregate(ask, query, options?.signal) : totalsOf(name, rows, checked));
+    const { result } = await ((await this.#mustAsk(checked, options)) ? aggregate(ask, query, options?.signal) : totalsOf(name, rows, checked));
     if (result.error) throw result.error;
     return result;
   }
@@ -92,6 +102,7 @@ export class Source extends Observable {
   live(query) {
     const { rows, name } = this.#access;
     const [checked, id] = [new Query(query, name), stringify(query)];
+    rows.checkKept();
     let live = this.#lives.get(id)?.deref();
     if (!live) {
       checkUnlimited(checked);
@@ -103,7 +114,15 @@ export class Source extends Observable {
   }
 
   onChanges(listener, options) {
-    return feed(this.source, this.#form.changed, listener, options?.prefix);
+    const prefix = options?.prefix;
+    const range = prefix ? rangeOf({ prefix }) : undefined;
+    this.source.checkKept(range);
+    return feed(this.source, this.#form.changed, listener, prefix, range);
+  }
+
+  #keep(range) {
+    if (!this.#access.name) throw new ShoalError('bad_request', 'the path names no collection');
+    return this.#access.keep(range);
   }
 
   // Selected fields pass no schema, and are no read on which a write could build.
@@ -112,11 +131,11 @@ export class Source extends Observable {
     return { local: (key, reading) => projectionOf(key, reading, select), remote: remoteRow(this.#access) };
   }
 
-  async #mustAsk({ signal, fromNodes } = {}) {
-    const { rows, until, isOffline, asksNodes } = this.#access;
+  async #mustAsk({ range }, { signal, fromNodes } = {}) {
+    const { rows, until, asksNodes } = this.#access;
     fromNodes ||= asksNodes;
-    await until(() => fromNodes || (rows.isTold && (rows.isComplete || !rows.isKept || rows.error || isOffline())), signal);
-    return fromNodes || !rows.isComplete;
+    await until(() => fromNodes || (rows.isTold && (rows.has(range) || !rows.keeps(range) || rows.error)), signal);
+    return fromNodes || !rows.has(range);
   }
 }
 
@@ -148,7 +167,7 @@ export class Collection extends Source {
 }
 
 // Calls `listener` with `convert(key, reading)` of all rows, and then of those that change. Returns a function that ends this.
-export function feed(rows, convert, listener, prefix = '') {
+export function feed(rows, convert, listener, prefix = '', range) {
   const [due, shown] = [new Set(), new Set()];
   // `keys` lists the rows that were there at the start.
   let keys, isListed, isScheduled, isStopped, wasComplete = false;
@@ -174,7 +193,7 @@ export function feed(rows, convert, listener, prefix = '') {
       }
 
       const hasMore = !isListed || due.size > 0;
-      const isComplete = rows.isComplete && (wasComplete || !hasMore);
+      const isComplete = rows.has(range ?? rows.range) && (wasComplete || !hasMore);
       // Before the call, so that a listener that throws still gets the other rows.
       if (hasMore) isScheduled ||= nextTask().then(() => ((isScheduled = false), emit()));
       if (changes.length > 0 || isComplete !== wasComplete) listener(changes, (wasComplete = isComplete));

@@ -11,6 +11,7 @@ import { isObject, isText, randomHex } from './json.js';
 import { Derived, Variable } from './observable.js';
 import { preview } from './preview.js';
 import { KEY } from './query.js';
+import { only } from './range.js';
 import { at, rowOf } from './views.js';
 
 // Most documents of a collection whose lifetimes a tab remembers from reads of nodes.
@@ -74,7 +75,9 @@ export class Documents extends Source {
   }
 
   live(query) {
-    return isText(query) ? new Derived(this.source, () => this.#shown(query, this.#access.reading(query))) : super.live(byKey(query));
+    if (!isText(query)) return super.live(byKey(query));
+    this.source.checkKept(only(query));
+    return new Derived(this.source, () => this.#shown(query, this.#access.reading(query)));
   }
 
   pending(id) {
@@ -104,9 +107,9 @@ export class Documents extends Source {
 
   // Remembers the view whose expiries an update keeps, or forgets it.
   #note(id, view) {
-    const { lifetimes, isComplete } = this.source;
+    const { lifetimes } = this.source;
     lifetimes.delete(id);
-    if (view && !isComplete) lifetimes.set(id, view);
+    if (view && !this.source.knows(id)) lifetimes.set(id, view);
     if (lifetimes.size > LIFETIMES_MAX) lifetimes.delete(lifetimes.keys().next().value);
   }
 
@@ -138,7 +141,7 @@ export class Documents extends Source {
       if (!form) for (const part of parts) part.push(keptExpiry(this.source, key, part[3], write.conflict));
       if (!this.#schema) return;
       // Without the document, only the fields that the patch replaces can be judged.
-      const isWhole = form || this.source.isComplete;
+      const isWhole = form || this.source.knows(key);
       const view = preview((isWhole && this.source.get(key)?.view) || [], isWhole ? write : { ...write, form: 'document' });
       const names = ({ path = [] }) => path.map((one) => one.key ?? one);
       const isReplaced = (issue) => parts.some(([what, , , path]) => /put|delete/.test(what) && path.every((name, at) => name === names(issue)[at]));
@@ -167,9 +170,9 @@ const viewOf = ({ expires_at, fields }) => [{
 // Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a field ends with its document
 // in any case. It gets no date for that, because the document may be prolonged before an offline update arrives.
 function keptExpiry(rows, key, path, conflict) {
-  const view = (!rows.isComplete && rows.lifetimes.get(key)) || rows.get(key)?.view || [];
+  const view = (!rows.knows(key) && rows.lifetimes.get(key)) || rows.get(key)?.view || [];
   // A read of a node can be old. A date that has passed would make the update vanish.
-  const shown = (view) => view.findLast((one) => rows.isComplete || !(one.expiresAt <= rows.time));
+  const shown = (view) => view.findLast((one) => rows.knows(key) || !(one.expiresAt <= rows.time));
   const end = shown(view)?.expiresAt;
   const field = path.map((_, depth) => shown(at(view, path.slice(0, depth + 1)))).find((one) => one?.type === 'register');
   const kept = field ? field.expiresAt : end;

@@ -1,4 +1,4 @@
-// Requests to a node's JSON API, for what the replica does not keep: keyspaces, collections, and queries of other rows.
+// Requests to a node's JSON API, for what the replica does not keep: groups, and queries of other rows.
 // Types and their documentation: index.d.ts.
 
 import { noteDigits, parseWithDigits } from './digits.js';
@@ -13,22 +13,6 @@ import { Totals, operandsOfPage } from './totals.js';
 export const originsOf = (nodes) =>
   [nodes].flat().filter(Boolean).flatMap((url) => /^shoal:\/\/([^/?]*)/.exec(url)?.[1].split(',').map(urlOf) ?? url).map((url) => new URL(url).origin);
 const urlOf = (host) => `http${/^(localhost|127(\.\d+){3}|\[::1])(:\d+)?$/.test(host) ? '' : 's'}://${host}${/:\d+$/.test(host) ? '' : ':7400'}`;
-
-export async function keyspaces(options, signal) {
-  return request(options, 'keyspaces', signal);
-}
-
-export async function collections(options, keyspace, prefix, signal) {
-  const all = { collections: [], complete: true };
-  const query = new URLSearchParams({ prefix, limit: 1000 });
-  for (;;) {
-    const page = await request(options, `keyspaces/${encodeURIComponent(keyspace)}/collections?${query}`, signal);
-    all.collections.push(...page.collections);
-    all.complete &&= page.complete;
-    if (!page.cursor) return all;
-    query.set('cursor', page.cursor);
-  }
-}
 
 // Returns one page of a query, joined from as many as the nodes need to fill it. `ask(body, signal)` gets one of those.
 // `convert` makes a result of a row, or leaves it out. `digits` gets the rows that have long numbers.

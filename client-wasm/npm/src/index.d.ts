@@ -141,16 +141,6 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * of a keyspace with layout `key`; in other keyspaces, its `find` and `count` ask about all collections.
    */
   collection<T = unknown>(path: string, options?: CollectionOptions): Collection<T>;
-  /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node responds. */
-  keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict?: string; consistent?: true }[]>;
-  /**
-   * Asks the nodes for the collections of a keyspace, in no particular order. They read all of their content, and the
-   * token must allow that. `complete` is false if a row is too large to be read.
-   */
-  collections(
-    keyspace: string,
-    options?: { prefix?: string; signal?: AbortSignal },
-  ): Promise<{ collections: CollectionSize[]; complete: boolean }>;
   /**
    * Fetches a token now, as after a login or a change of grants, and resolves when all tabs are connected with it. Fails with
    * `no_token`, `unauthenticated`, `other_user` or `offline`.
@@ -172,14 +162,6 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * Everything else that this tab waits for fails with `closed`, and every `for await` ends.
    */
   close(options?: { force?: boolean }): Promise<void>;
-}
-
-export interface CollectionSize {
-  /** The name, or its bytes if they are not UTF-8. */
-  readonly collection: string | { readonly base64: string };
-  readonly keys: number;
-  /** Of the keys and their objects on one replica. */
-  readonly bytes: number;
 }
 
 /** The writes that were given up. All tabs share them, and they are stored until they are retried or discarded. */
@@ -322,6 +304,8 @@ export interface Aggregates {
 export interface LiveAggregates extends Aggregates {
   /** The same as in `Rows`. */
   readonly complete: boolean;
+  /** The same as in `Rows`. */
+  readonly beyondRange: boolean;
   /** The `limit` with which `aggregate` would fail. The aggregates that exceed it are missing. */
   readonly error?: ShoalError;
 }
@@ -365,8 +349,9 @@ export interface Page<R> {
 /**
  * Rows in order. `cursor` leads to those that `limit` has cut off. While `complete` is false, rows may be missing: the collection is
  * loading, or it has more than 1,000 keys and is still being searched, in slices that let the page respond.
+ * `beyondRange` says that the query can match keys that this browser does not keep. Then `complete` stays false.
  */
-export type Rows<R> = readonly R[] & { readonly cursor?: string; readonly complete: boolean };
+export type Rows<R> = readonly R[] & { readonly cursor?: string; readonly complete: boolean; readonly beyondRange: boolean };
 
 /** The values that concurrent writes have left, by path; `''` is the whole key. The last one is shown. */
 export type Conflicts = { readonly [path: string]: readonly Json[] };
@@ -386,18 +371,34 @@ export interface Row<T = unknown> {
 }
 
 /**
- * - `loading`: this browser does not have all of the collection, so an empty result means nothing.
+ * The state of the keys that this tab keeps.
+ * - `remote`: it keeps none, or the path names a keyspace. `live` and `onChanges` throw `bad_request`.
+ * - `loading`: this browser does not have all of them, so an empty result means nothing. Offline, `error` is `not_available_offline`.
+ * - `failed`: the same, and waiting does not help; see `error`. Loading goes on when the cause has gone, as after a login.
  * - `cached`: it has a copy, but the nodes may have newer content.
  * - `live`: the copy has caught up, and changes arrive as they are made.
  * - `forbidden`: the user may not read it, and the copy was deleted. The client asks again at once after a change of `groups`, and
  *   otherwise at least once a minute.
  * - `gone`: the keyspace does not exist. The copy was deleted, and follows the next keyspace with that name.
  */
-export type CollectionState = 'loading' | 'cached' | 'live' | 'forbidden' | 'gone';
+export type CollectionState = 'remote' | 'loading' | 'failed' | 'cached' | 'live' | 'forbidden' | 'gone';
+
+/** The keys that meet all given members, compared by their bytes in UTF-8. An empty range, or a bound over 512 bytes, gives `bad_request`. */
+export interface KeyRange {
+  /** The least key, inclusive. */
+  from?: string;
+  /** The key before which the range ends. */
+  to?: string;
+  prefix?: string;
+}
 
 export interface CollectionOptions {
-  /** With `false`, the collection is not downloaded: `get`, `find`, `count` and `aggregate` ask the nodes. Writes still work offline. */
-  keep?: boolean;
+  /**
+   * The keys to download and follow: all, none, or a range such as `{ from: '2026-09' }`. For other keys, `get`, `find`, `count` and
+   * `aggregate` ask the nodes, and writes still work offline. This option only widens what the tab keeps; `Source.keep` also narrows.
+   * Default: the range that this tab has named for the path, or else all.
+   */
+  keep?: boolean | KeyRange;
 }
 
 /** A value that follows all changes. */
@@ -418,14 +419,16 @@ export interface Changed<T> {
 export interface Source<R, V, S = V> extends Observable<CollectionState> {
   readonly path: string;
   readonly state: CollectionState;
+  /** What this tab keeps: `{}` for all keys, `null` for none. A prefix shows as its bounds. */
+  readonly range: { readonly from?: string; readonly to?: string } | null;
   /**
    * The error with which a node last refused to send changes; `null` once one sends them again. The client keeps trying, and
-   * leaves a node that is cut off or has too many watches. A lost connection shows in `status` instead.
+   * leaves a node that is cut off or has too many watches. A lost connection or login shows here only while the copy is incomplete.
    */
   readonly error: ShoalError | null;
   /**
-   * Resolves when this browser has all of the collection, which it keeps from now on. Meanwhile, calls `onProgress` with the number
-   * of keys that have arrived. Fails if it is `forbidden` or `gone`. It waits through errors that may pass, which `error` shows.
+   * Resolves when this browser has this tab's range (default: all keys), which it keeps from now on. Meanwhile, calls `onProgress` with the number
+   * of keys that have arrived. Fails if it is `failed`, `forbidden`, `gone` or released. It waits through errors that may pass, which `error` shows.
    */
   loaded(options?: { signal?: AbortSignal; onProgress?: (keys: number) => void }): Promise<this>;
   /**
@@ -433,6 +436,11 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
    * `find`, `count` and `aggregate` ask the nodes even if the collection is kept here. Live results have no level.
    */
   level(level: Level): this;
+  /**
+   * Sets the range of this tab; `loaded` waits for it. The browser keeps the smallest range that covers those of all open tabs, and
+   * deletes other rows, also offline. Writes that wait are still sent. Widening downloads the whole new range.
+   */
+  keep(range: true | KeyRange): void;
   /**
    * Stops keeping the collection for this tab. The browser deletes its copy, unless another open tab keeps it.
    * Writes that wait are still sent.
@@ -443,7 +451,7 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   /** Returns a page of rows with only the selected fields. */
   find(query: SelectQuery, options?: FindOptions): Promise<Page<Projection<S>>>;
   /**
-   * Returns a page of rows. If this browser keeps the collection, they come from its copy once that is loaded, and include pending
+   * Returns a page of rows. If this browser keeps all keys that the query can match, they come from its copy once that is loaded, and include pending
    * writes. Otherwise they come from the nodes, without pending writes. Can fail with `not_available_offline` or `needs_index`.
    */
   find(query?: Query, options?: FindOptions): Promise<Page<R>>;
@@ -467,6 +475,7 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
    * Calls `listener` with the rows that this browser has, and from then on with those that change, in no particular order. Many
    * rows come in several calls, and none before this one returns. `complete` says that the collection is loaded and the listener
    * has caught up with it once; when that changes, `rows` may be empty. Returns a function that ends the calls.
+   * Throws `bad_request` if a `prefix` reaches beyond `range`.
    */
   onChanges(listener: (rows: readonly Changed<V>[], complete: boolean) => void, options?: { prefix?: string }): () => void;
 }
@@ -492,7 +501,7 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
   /** Returns a document; `null` if it is absent or invalid. Asks a node if needed, and can then fail with `not_available_offline`. */
   get(id: string, options?: { signal?: AbortSignal }): Promise<T | null>;
-  /** Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid. */
+  /** Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid. Throws `bad_request` outside of `range`. */
   live(id: string): Live<T | null | undefined>;
   live(query: AggregateQuery): Live<LiveAggregates>;
   live(query: SelectQuery): Live<Rows<Projection<Omit<In, 'id'>>>>;

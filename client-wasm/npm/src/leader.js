@@ -31,6 +31,8 @@ export class Leader {
   #timer;
   // By collection: its keyspace, its name, and `live`, `behind`, or the code and message of an error.
   #subscriptions = new Map();
+  // By collection: the range that the open tabs keep together.
+  #ranges = new Map();
   // Writes of this tab that no commit includes yet.
   #unstored = [];
   // Resolves at the end of the last commit, to the writes of this tab that it has failed to store.
@@ -59,7 +61,8 @@ export class Leader {
   #changed = unchanged();
   status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, region: null, transport: null, pending: 0, problem: null };
 
-  // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)` and `resign()`. `options`: urls, transport, token.
+  // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)`, `hull(collection, range)` and `resign()`.
+  // `options`: urls, transport, token.
   constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
     this.#store = store;
@@ -67,7 +70,7 @@ export class Leader {
     this.#parking = new Parking(JSON.parse(engine.keyspaces()), {
       post: (record, key) => store.post(record, key, term.number),
       lookUp: (requestId, name) => this.#ask(requestId, 'lookUp', [name]),
-      hold: (keyspace, name) => this.#hold({ keyspace, name, isHeld: true }),
+      hold: (keyspace, name) => this.#hold(keyspace, name),
       take: (key, write) => this.#take(key, { write }),
       resolved: (...about) => (this.#report(), this.resolved(...about)),
       subscription: (...about) => this.subscription(...about),
@@ -106,19 +109,29 @@ export class Leader {
     if (type === 'join') return this.#welcome(message);
     if (type === 'inbox') return this.#takeInbox();
     if (type === 'write') return this.#early ? this.#early.push(write) : this.#writeOwn(write);
-    if (type === 'hold') return this.#connection.requested(), this.#hold(message);
+    if (type === 'hold') return this.#connection.requested(), this.#changeRange(message);
     if (type === 'discard') return this.#discard(message.entry);
     if (type === 'request') this.#request(message);
   }
 
-  #hold({ keyspace, name, isHeld }) {
+  async #changeRange({ keyspace, name, range }) {
+    this.#ranges.set(JSON.stringify([keyspace, name]), await this.#term.hull([keyspace, name], range));
+    if (!this.#isStopped) this.#hold(keyspace, name);
+  }
+
+  #hold(keyspace, name) {
+    const range = this.#ranges.get(JSON.stringify([keyspace, name]));
     const isParked = this.#parking.lacks(keyspace);
-    this.#parking.wait(keyspace, name, isHeld && isParked);
-    if (!isHeld) {
+    this.#parking.wait(keyspace, name, range && isParked);
+    if (!range) {
       this.subscription(keyspace, name, 'behind');
       this.#subscriptions.delete(JSON.stringify([keyspace, name]));
     }
-    this.#perform(isParked ? [] : this.#engine.hold([keyspace, name], isHeld));
+    const bounds = (range || ['', '']).map((bound) => Uint8Array.from(bound, (character) => character.charCodeAt(0)));
+    const actions = isParked ? [] : this.#engine.hold([keyspace, name], ...bounds);
+    // Keys with open writes may have entered or left the range.
+    if (actions.some(([what]) => what === 'collection')) this.#changeOf(keyspace, name).isWhole = true;
+    this.#perform(actions);
   }
 
   #discard(id) {
@@ -265,10 +278,10 @@ export class Leader {
 
   // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of all.
   #describe({ place, isWhole, pages, keys }) {
-    const [isComplete, conflict, allPages = [], allKeys = []] = this.#engine.collection(place, isWhole) ?? [];
+    const [listed, conflict, allPages = [], allKeys = []] = this.#engine.collection(place, isWhole) ?? [];
     if (isWhole) [pages, keys] = [allPages.map(([start, bytes]) => [nameOf(start), bytes]), allKeys];
     const pending = [...keys].map((key) => [key, this.#engine.read([...place, key])]);
-    return { keyspace: place[0], name: place[1], isWhole, isComplete, conflict, pages: [...pages], pending };
+    return { keyspace: place[0], name: place[1], isWhole, listed: listed?.map(nameOf), conflict, pages: [...pages], pending };
   }
 
   // Sends the current state to a tab that asks for some collections, and the outcomes of its open `writes`.
@@ -393,7 +406,7 @@ export class Leader {
     this.#changeOf(keyspace, name).pages.set(nameOf(start), bytes);
   }
 
-  // A collection that is not complete now has begun again. The tabs already have the pages of a complete one.
+  // A collection without a listed range has begun again. The tabs already have the pages of any other.
   collection(...place) {
     this.#changeOf(...place).isWhole ||= !this.#engine.collection(place, false)[0];
   }
@@ -440,6 +453,6 @@ export class Leader {
   }
 }
 
-// Returns the start of a page as a binary string.
+// Returns the start of a page, or the bound of a range, as a binary string.
 const nameOf = (start) => String.fromCharCode.apply(null, start);
 const unchanged = () => ({ collections: new Map(), subscriptions: [] });

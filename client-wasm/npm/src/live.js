@@ -54,7 +54,7 @@ export function liveTotals(name, rows, query) {
   return new Derived(live, () => {
     if (matches === live.value) return result;
     matches = live.value;
-    return (result = { ...matches.reduce((totals, one) => totals.add(one), new Totals(query)).result, complete: matches.complete });
+    return (result = { ...matches.reduce((totals, one) => totals.add(one), new Totals(query)).result, complete: matches.complete, beyondRange: matches.beyondRange });
   });
 }
 
@@ -110,14 +110,18 @@ export class Live extends Observable {
       for (const key of keys ?? [...this.#byKey.keys()]) this.#update(key);
       if (!keys) this.#startScan();
     }
-    while (this.#isOutdated || this.#value.complete !== this.#isComplete()) this.#show();
+    while (this.#isOutdated || this.#value.complete !== this.#isComplete() || this.#value.beyondRange !== this.#isBeyond()) this.#show();
     return this.#value;
   }
 
   getSnapshot = () => this.value;
 
   #isComplete() {
-    return this.#rows.isComplete && !this.#scan;
+    return this.#rows.has(this.#query.range) && !this.#scan;
+  }
+
+  #isBeyond() {
+    return !this.#rows.has(this.#query.range) && !this.#rows.keeps(this.#query.range);
   }
 
   #update(key) {
@@ -191,8 +195,9 @@ export class Live extends Observable {
 
     // Keep the same array as long as it has the same rows, so that React does not render again.
     const cursor = shown.length > this.#limit ? (shown.pop(), this.#query.cursor(shown.at(-1))) : undefined;
-    const [before, complete, rows] = [this.#value, this.#isComplete(), shown.map(({ row }) => row)];
-    const isSame = cursor === before.cursor && complete === before.complete && rows.length === before.length && rows.every((row, at) => row === before[at]);
-    if (!isSame) this.#value = Object.defineProperties(rows, { cursor: { value: cursor }, complete: { value: complete } });
+    const [before, complete, beyondRange, rows] = [this.#value, this.#isComplete(), this.#isBeyond(), shown.map(({ row }) => row)];
+    const isSame = cursor === before.cursor && complete === before.complete && beyondRange === before.beyondRange &&
+      rows.length === before.length && rows.every((row, at) => row === before[at]);
+    if (!isSame) this.#value = Object.defineProperties(rows, { cursor: { value: cursor }, complete: { value: complete }, beyondRange: { value: beyondRange } });
   }
 }

@@ -10,6 +10,7 @@ import { project } from './object.js';
 import { Observable } from './observable.js';
 import { eachDifference, findRow, objectOf, rowCount, rowsOf, withPages } from './pages.js';
 import { preview } from './preview.js';
+import { ALL, covers, only } from './range.js';
 import { NOTHING, Reading } from './views.js';
 
 // Most changes that live queries apply one by one. After more of them, they scan again.
@@ -22,6 +23,8 @@ export class Mirror {
   #staged = new Map();
   // By how many milliseconds the cluster's clock is ahead.
   skew = 0;
+  // The error that keeps all collections from loading.
+  problem;
   isOver = false;
 
   // `request(collections)` asks the leading tab for collections, each as [keyspace, name].
@@ -50,7 +53,7 @@ export class Mirror {
 
   // Notes that no tab has subscriptions now.
   unsubscribed() {
-    for (const rows of this.#collections.values()) if (!rows.error) rows.subscription('behind');
+    for (const rows of this.#collections.values()) if (!rows.nodeError) rows.subscription('behind');
   }
 
   stage(pages) {
@@ -122,14 +125,16 @@ class Rows extends Observable {
   digits = new Map();
   // Whether the leading tab has reported the collection.
   isTold = false;
-  // Whether the whole collection has arrived once. Then a key without a row does not exist.
-  isComplete = false;
-  // Whether this tab keeps the collection. Then its writes show before the collection is complete.
+  // The range that has arrived once, for any tab. In it, a key without a row does not exist.
+  #listed;
+  // Whether this tab keeps `range`. Then its writes show before that has arrived.
   isKept = false;
-  // The error with which nodes have refused the collection since the last call of `loaded`.
+  // The last range that this tab has kept.
+  range = ALL;
+  // The error with which nodes have refused the collection since the last call of `loaded`, until they send it.
   refusal;
   // Why no changes arrive, until they do again.
-  error = null;
+  nodeError;
   // Set if the page has asked for the collection.
   path;
   #isLive = false;
@@ -144,17 +149,56 @@ class Rows extends Observable {
     return this.#rules().time;
   }
 
+  get isComplete() {
+    return this.has(this.range);
+  }
+
+  get error() {
+    return this.nodeError || (this.isKept && !this.isComplete && this.source.problem) || null;
+  }
+
+  // The error that waiting does not cure.
+  get failure() {
+    return this.refusal || (!this.source.problem?.retryable && this.source.problem);
+  }
+
   get state() {
+    if (!this.isKept) return 'remote';
     if (this.error?.code === 'forbidden') return 'forbidden';
     if (this.error?.code === 'keyspace_gone') return 'gone';
-    if (!this.isComplete) return 'loading';
+    if (!this.isComplete) return this.failure ? 'failed' : 'loading';
     return this.#isLive ? 'live' : 'cached';
+  }
+
+  has(range) {
+    return covers(this.#listed, range);
+  }
+
+  knows(key) {
+    return this.has(only(key));
+  }
+
+  keeps(range) {
+    return this.isKept && covers(this.range, range);
+  }
+
+  // Sets the range of this tab. Without one, it keeps nothing.
+  keep(range) {
+    this.isKept = !!range;
+    this.range = range ?? this.range;
+    for (const key of this.#own.keys()) this.#touch(key);
+    this.changed();
+  }
+
+  // Throws unless this tab gets the changes of a range.
+  checkKept(range = this.range) {
+    if (!this.keeps(range)) throw new ShoalError('bad_request', `this tab does not keep these keys of ${this.path}; use \`keep\` or shoal-client/below`);
   }
 
   // Takes the state of the subscription: `live`, `behind`, or the code and message of an error.
   subscription(code, text) {
     this.#isLive = code === 'live';
-    this.error = text ? new ShoalError(code, text) : null;
+    this.nodeError = text ? new ShoalError(code, text) : (this.refusal = null);
     if (this.path && /forbidden|gone/.test(this.state)) warn('read', this.path, code, text);
     this.changed();
   }
@@ -245,7 +289,7 @@ class Rows extends Observable {
   }
 
   // Takes a report of the leading tab: changed `pages` and `pending` keys, or with `isWhole` all of them.
-  change({ isWhole, isComplete = false, conflict, pages, pending }) {
+  change({ isWhole, listed, conflict, pages, pending }) {
     if (isWhole) {
       pages = new Map([...this.#pages.map(([start]) => [start]), ...pages]);
       pending = new Map([...[...this.#written()].map((key) => [key]), ...pending]);
@@ -254,12 +298,12 @@ class Rows extends Observable {
     this.#conflict = conflict;
     if (!this.#isOutdated) {
       this.#changePages(pages);
-      if (isComplete !== this.isComplete) {
+      if (JSON.stringify(listed) !== JSON.stringify(this.#listed)) {
         // Most rows that a query showed while the collection arrived were soon displaced.
         this.#readings.clear();
         for (const key of this.#own.keys()) this.#touch(key);
       }
-      [this.isTold, this.isComplete] = [true, isComplete];
+      [this.isTold, this.#listed] = [true, listed];
     }
     for (const [key, told] of pending) if (told || !this.#isOutdated) this.#setPending(key, told);
     this.changed();
@@ -303,7 +347,7 @@ class Rows extends Observable {
   #withOwn(key, told) {
     const own = this.#own.get(key);
     const later = own?.slice(own.findLastIndex((write) => this.#included.has(write) || told?.writes.includes(write.id)) + 1);
-    return later?.length && (told || this.isComplete || this.isKept) ? previewed(told, later) : told;
+    return later?.length && (told || this.knows(key) || this.keeps(only(key))) ? previewed(told, later) : told;
   }
 
   #told(key) {

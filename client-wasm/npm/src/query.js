@@ -5,6 +5,7 @@
 
 import { ShoalError } from './errors.js';
 import { isObject, isText, utf8 } from './json.js';
+import { overlap, rangeOf } from './range.js';
 import { compare, cursorOf, positionOf, sortKey, termOf, valuesAt } from './terms.js';
 
 export const PAGE_ROWS = 100;
@@ -51,6 +52,8 @@ export class Query {
     }
 
     const { where, order, reverse, limit, cursor, from, to, prefix } = query;
+    // All matches lie in this range of keys.
+    this.range = rangeOf(query);
     this.#fields = this.#conjunction(where ?? {}, 'where');
     const ranged = [...this.#fields.values()].filter(({ isRanged }) => isRanged);
     this.#order = order != null ? order !== KEY && fieldOf(this.#fields, order, 'order') : ranged.length === 1 && ranged[0];
@@ -162,6 +165,11 @@ export class Query {
       else if (name === 'ne') field.ne = bound;
       else field.comparisons.push((term) => (range ? term[0] === bound[0] && range(term, bound) : terms.has(term)));
       field.isRanged ||= range && field.text !== KEY;
+
+      const keys = field.text === KEY && name !== 'ne' && [operand].flat().filter(isText).map(utf8).sort();
+      if (!keys.length) continue;
+      const end = name[0] === 'g' ? '\xff' : keys.at(-1) + (name === 'lt' ? '' : '\0');
+      this.range = overlap(this.range, name === 'prefix' ? rangeOf({ prefix: operand }) : [name[0] === 'l' ? '' : keys[0], end]);
     }
     return tests.length;
   }

@@ -4,7 +4,7 @@
 // engine decides (`leader.js`). Handles read from the mirror at once, and write through it. Types and their
 // documentation: index.d.ts.
 
-import { collections, keyspaces, pathOf, request } from './http.js';
+import { pathOf, request } from './http.js';
 import { Engine } from './engine.js';
 import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
@@ -17,6 +17,7 @@ import { addresses, isSameCluster } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
+import { hull, keptRange } from './range.js';
 import { levelNumber, router } from './regions.js';
 import { stashOf } from './stash.js';
 import { recall, remember } from './store.js';
@@ -28,6 +29,8 @@ const RECORDS_AT_ONCE = 50;
 const LOGOUT_MS = 30_000;
 // How long `close` waits for the next acknowledgement. That is enough to turn to another node.
 const CLOSE_MS = 15_000;
+// The code of the error that keeps collections from loading, by `status.auth` or `status.state`.
+const OBSTACLES = { 'needs-login': 'unauthenticated', 'other-user': 'other_user', offline: 'not_available_offline' };
 
 export class Shoal extends Observable {
   // Set when the store is open. Messages before that are dropped, because a new leading tab gets them all again.
@@ -62,6 +65,8 @@ export class Shoal extends Observable {
   #options;
   // The error of all requests while this tab cannot load the store, or a tab leads that would not understand them.
   #failure;
+  // That error, or else the code of what keeps collections from loading.
+  #obstacle;
   #canLead = true;
   #groups;
   #offeredAt = -Infinity;
@@ -178,11 +183,15 @@ export class Shoal extends Observable {
     return this.#source(Collection, path, options);
   }
 
-  #source(Kind, path, { schema, keep = true } = {}) {
+  #source(Kind, path, { schema, keep } = {}) {
     if (!this.#paths.has(path)) this.#paths.set(path, [this.#access(path), new WeakMap()]);
     const [access, sources] = this.#paths.get(path);
     if (!sources.has(schema ?? Kind)) sources.set(schema ?? Kind, new Kind(access, schema));
-    if (keep && access.name && !access.rows.isKept) access.keep(true);
+    const { rows, name } = access;
+    if (keep !== false) {
+      const range = keep == null ? rows.range : keptRange(keep);
+      if (name && !rows.keeps(range)) access.keep(hull(rows.isKept && rows.range, range));
+    }
     return sources.get(schema ?? Kind);
   }
 
@@ -195,8 +204,8 @@ export class Shoal extends Observable {
     const [, keyspace, name] = /^([^/]*)\/?(.*)/s.exec(checkName(path));
     const rows = this.#mirror.collection(keyspace, name);
     rows.path = path;
-    const reading = (key) => rows.get(key) ?? (rows.isComplete ? NOTHING : undefined);
-    const hold = () => this.#tabs.say({ type: 'hold', keyspace, name, isHeld: rows.isKept });
+    const reading = (key) => rows.get(key) ?? (rows.knows(key) ? NOTHING : undefined);
+    const hold = () => this.#tabs.say({ type: 'hold', keyspace, name, range: rows.isKept && rows.range });
     const until = async (isSo, signal) => {
       await rows.until(() => isSo() || this.#failure, signal);
       if (!isSo() && this.#failure) throw this.#failure;
@@ -206,19 +215,17 @@ export class Shoal extends Observable {
       client: this,
       atLevel: (level) => this.#access(path, level),
       ask: this.#ask(keyspace, name, levelName),
-      isOffline: () => this.#status.state === 'offline',
-      keep: async (isKept) => {
-        rows.isKept = isKept;
+      keep: async (range) => {
+        rows.keep(range);
         await this.#started;
         if (this.isOver) return;
-        if (!isKept) return this.#tabs.release([keyspace, name], hold);
-        await this.#tabs.hold([keyspace, name]);
-        rows.refusal = null;
-        if (rows.isKept) hold();
+        await this.#tabs.hold([keyspace, name], range);
+        rows.refuse(null);
+        hold();
       },
       read: async (key, signal) => {
         await until(() => rows.isTold, signal);
-        if (rows.isComplete && !asksNodes) return reading(key);
+        if (rows.knows(key) && !asksNodes) return reading(key);
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
         const fetched = new Reading(await this.#request('fetch', [keyspace, name, key, level], signal));
         rows.fetched.set(key, fetched);
@@ -232,7 +239,7 @@ export class Shoal extends Observable {
         const write = { keyspace, collection: name, path: [], context, level, conflict: this.#keyspaces.get(keyspace)?.conflict, ...change };
         const kept = (text, path) => {
           const read = [reading(write.key), rows.fetched.get(write.key)].map((one) => exactAt(one?.view, path));
-          return withDigits(text, [read, !rows.isComplete && memberAt(rows.digits.get(write.key), path)]);
+          return withDigits(text, [read, !rows.knows(write.key) && memberAt(rows.digits.get(write.key), path)]);
         };
         if (write.form === 'json') write.text = kept(write.text, write.path);
         if (write.what === 'patch') for (const part of write.text) if (part[1] === 'json') part[2] = kept(part[2], part[3]);
@@ -245,14 +252,6 @@ export class Shoal extends Observable {
   // Makes a deferred put (`parking.js`), for `yjs.js`.
   defer(path, key, text, replaces) {
     return this.#paths.get(path)[0].write({ key, what: 'put', form: 'binary', text, replaces });
-  }
-
-  keyspaces({ signal } = {}) {
-    return keyspaces(this.http, signal);
-  }
-
-  collections(keyspace, { prefix = '', signal } = {}) {
-    return collections(this.http, keyspace, prefix, signal);
   }
 
   // Fetches a token in this tab, and lets the leading tab connect with it.
@@ -344,7 +343,7 @@ export class Shoal extends Observable {
 
   // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
   #ask = (keyspace, collection, level) => async (query, signal) => {
-    const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have the collection');
+    const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have these keys');
     try {
       this.http.check();
       const path = pathOf('query', keyspace, ...(collection ? [collection] : [])) + (level ? `?level=${level}` : '');
@@ -420,17 +419,21 @@ export class Shoal extends Observable {
   #tell(status) {
     const before = this.#status;
     const now = { ...before, leads: this.#tabs?.leads ?? false, ...status, pending: this.#pendingCount() };
+    this.#noteObstacle(now);
     if (Object.keys(now).every((name) => now[name] === before[name])) return;
     this.#status = now;
     this.changed();
     if (now.state === before.state) return;
     this.#groups.refresh();
     if (now.state === 'online' && !now.leads) this.#save();
-    this.#wake();
   }
 
-  // Lets the calls that wait for a collection look at the state of the client.
-  #wake() {
+  // Tells the collections, and the calls that wait for them, why they cannot load.
+  #noteObstacle({ state, auth, problem }) {
+    const obstacle = this.#failure ?? (state === 'closed' ? state : (OBSTACLES[auth] ?? OBSTACLES[state]));
+    if (obstacle === this.#obstacle) return;
+    this.#obstacle = obstacle;
+    this.#mirror.problem = this.#failure ?? (obstacle && new ShoalError(obstacle, problem ?? state));
     for (const [{ rows }] of this.#paths.values()) rows.changed();
     this.changed();
   }
@@ -444,6 +447,7 @@ export class Shoal extends Observable {
     if (type === 'led') {
       this.#isTold = false;
       if (this.#canLead) this.#failure = undefined;
+      this.#noteObstacle(this.#status);
       this.#mirror.unsubscribed();
       this.#mirror.requestAgain();
     } else if (type === 'unled') {
@@ -517,7 +521,6 @@ export class Shoal extends Observable {
     for (const { reject } of this.#requests.values()) reject(error);
     this.#requests.clear();
     this.#tell({ problem: error.message });
-    this.#wake();
   }
 
   #responded({ requestId, code, text, keyspaces }) {

@@ -7,6 +7,8 @@
 // a leading tab that does not respond. Messages carry their sender's term.
 // Invariant: the store refuses the commits of an ended term. Source: docs/decisions/0025, 0063.
 
+import { hull } from './range.js';
+
 const RESPONSE_TIMEOUT_MS = 300;
 const PING_MS = 1000;
 // Pings without a response after which a term is ended. The number doubles with each term, up to the second one,
@@ -40,7 +42,7 @@ export class Tabs {
   #sequence = 0;
   #expected = new Map();
   #end = new AbortController();
-  // Functions that release this tab's locks on collections, by the name of the lock.
+  // Functions that release this tab's locks on collections, by `#lockOf`.
   #held = new Map();
   tab = `${Date.now().toString(36)}-${Math.random().toString(36).slice(2)}`;
 
@@ -124,29 +126,30 @@ export class Tabs {
     this.#hear({ type: 'resolved', id, outcome: 'failed', code: 'storage', message });
   }
 
-  // Notes that this tab keeps a collection, by a lock that tabs can share. The browser releases the locks of a tab
-  // that closes or crashes.
-  async hold(collection) {
+  // Notes which range of a collection this tab keeps, if any, in the name of a lock that tabs can share. The browser releases
+  // the locks of a tab that closes or crashes.
+  async hold(collection, range) {
+    if (!this.#channel) return;
     const name = this.#lockOf(collection);
-    if (!this.#channel || this.#held.has(name)) return;
+    const freeLast = this.#held.get(name);
     let free;
     const freed = new Promise((resolve) => (free = resolve));
     await new Promise((taken) => {
       const options = { mode: 'shared', signal: this.#end.signal };
-      const lock = globalThis.navigator.locks.request(name, options, () => (taken(), freed)).catch(taken);
+      const lock = range ? globalThis.navigator.locks.request(name + JSON.stringify(range), options, () => (taken(), freed)).catch(taken) : taken();
       this.#held.set(name, () => (free(), lock));
     });
+    await freeLast?.();
   }
 
-  // Releases this tab's lock on a collection, and calls `last` if no other tab keeps the collection.
-  async release(collection, last) {
-    const name = this.#lockOf(collection);
-    const free = this.#held.get(name);
-    this.#held.delete(name);
-    await free?.();
-    if (!this.#channel) return last();
-    await globalThis.navigator.locks.request(name, { ifAvailable: true }, (lock) => lock && last());
-  }
+  // Returns the hull of `range` and of the ranges that open tabs keep. Only the leading tab asks, so results cannot pass each other.
+  #hull = async (collection, range) => {
+    const prefix = this.#lockOf(collection);
+    for (const { name } of this.#channel ? (await globalThis.navigator.locks.query()).held : []) {
+      if (name.startsWith(prefix)) range = hull(range, JSON.parse(name.slice(prefix.length)));
+    }
+    return range;
+  };
 
   // Closes all tabs, then calls `last` while no tab can lead. Otherwise a tab could open the store again while it
   // is deleted.
@@ -200,7 +203,7 @@ export class Tabs {
       this.#hear(message);
     };
     await this.#handover?.done;
-    const leader = signal.aborted || (await this.#lead({ number, tab: this.tab, tell, post: (write) => this.#toInbox(write), resign: () => this.#standAgain() }));
+    const leader = signal.aborted || (await this.#lead({ number, tab: this.tab, tell, hull: this.#hull, post: (write) => this.#toInbox(write), resign: () => this.#standAgain() }));
     if (signal.aborted) return;
     this.#leader = leader;
     // This tab must not lead, so it releases the lock for good. Otherwise no other tab could lead.

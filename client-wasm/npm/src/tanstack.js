@@ -33,7 +33,7 @@ function sync(documents, { collection, begin, write, commit, markReady, markErro
     commit();
     if (isComplete && collection.status !== 'ready') markReady();
   };
-  const check = () => collection.status === 'loading' && ['forbidden', 'gone'].includes(documents.state) && markError(documents.error);
+  const check = () => collection.status === 'loading' && ['forbidden', 'gone', 'failed'].includes(documents.state) && markError(documents.error);
   const stops = [documents.onChanges(changed), documents.subscribe(check)];
   check();
   return () => stops.forEach((stop) => stop());

@@ -69,6 +69,8 @@ export class ShoalProvider {
       if (isComplete && this.#initial) this.#bufferInitial(), this.#write();
       this.#reviewRejected();
     };
+    // This comes first, because it throws if the tab does not keep the document.
+    const stopChanges = collection.onChanges(changed, { prefix: this.#prefix });
     const edited = (update, origin) => origin === this || readOnly || this.#edited(update);
     doc.on('update', edited);
     doc.on('destroy', this.destroy);
@@ -76,7 +78,7 @@ export class ShoalProvider {
     for (const event of LEAVING) globalThis.addEventListener?.(event, this.#leave, true);
     this.#stops = [
       () => LEAVING.forEach((event) => globalThis.removeEventListener?.(event, this.#leave, true)),
-      collection.onChanges(changed, { prefix: this.#prefix }),
+      stopChanges,
       outbox.subscribe(() => this.#reviewRejected()),
       () => (doc.off('update', edited), doc.off('destroy', this.destroy), flushers.delete(this.#write)),
       caughtUp,

@@ -7,6 +7,7 @@ import { Leader } from '../src/leader.js';
 import { Live, totalsOf } from '../src/live.js';
 import { Mirror } from '../src/mirror.js';
 import { Query } from '../src/query.js';
+import { ALL } from '../src/range.js';
 import { rowOf } from '../src/views.js';
 
 const HEAD = [1, 0x93, 0x91, 1, 0x91, 1, 0x81];
@@ -17,7 +18,7 @@ function register(value, expiry = 0xc0) {
 }
 const row = ([key, object]) => [Buffer.from(Uint32Array.of(key.length, object.length, 0).buffer), Buffer.from(key), object];
 const page = (rows) => new Uint8Array(Buffer.concat(rows.flatMap(row)));
-const tell = (rows, change) => rows.change({ isComplete: true, conflict: 0, pages: [], pending: [], ...change });
+const tell = (rows, change) => rows.change({ listed: ALL, conflict: 0, pages: [], pending: [], ...change });
 
 function holding(pages) {
   const rows = new Mirror(() => {}).collection('app', 'list');
@@ -117,7 +118,7 @@ test('a query decodes only what it shows, and a change costs one match', (t) => 
 test('another tab gets a large collection in slices, with the changes made meanwhile', async () => {
   const large = (key, sum) => [Buffer.from(key), page([[key, counter(sum)], [`${key}x`, new Uint8Array(600_000)]])];
   const pages = [...'abcde'].map((key) => large(key, 1));
-  const engine = { collection: () => [true, 0, pages, []], time: Date.now, keyspaces: () => '[]', rejected: () => ['[]'] };
+  const engine = { collection: () => [[[], [255]], 0, pages, []], time: Date.now, keyspaces: () => '[]', rejected: () => ['[]'] };
   const [mirror, types] = [new Mirror(() => {}), []];
   const rows = mirror.collection('app', 'list');
   const tell = (message) => {

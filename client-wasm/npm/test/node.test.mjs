@@ -19,10 +19,6 @@ test('a program in Node.js is a replica in memory', async () => {
   const large = 'more than one message of a WebSocket holds, '.repeat(5_000);
   await list.register('large').put(large).acked;
   assert.equal(await cluster.run(['get', 'app/node/large']), JSON.stringify(large));
-  assert.ok((await shoal.keyspaces()).some(({ name }) => name === 'app'));
-  const { collections } = await shoal.collections('app', { prefix: 'no' });
-  assert.deepEqual(collections.map(({ collection, keys }) => [collection, keys]), [['node', 2]]);
-  await assert.rejects(shoal.collections('missing'), { code: 'unknown_keyspace' });
   shoal.close();
   await cluster.stop();
 });

@@ -174,7 +174,8 @@ test('a durable write that the next leading tab refuses is an unhandled rejectio
 test('a collection stays as long as an open tab keeps it', async () => {
   const context = await device();
   const [one, two, three] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
-  const count = () => list.live({ prefix: 'held/' }).value.length;
+  for (const page of [one, two, three]) await page.evaluate(() => void (globalThis.held = list.live({ prefix: 'held/' })));
+  const count = () => held.value.length;
   await one.evaluate(() => list.register('held/1').put('here').acked);
   // The second release must not affect the other tabs.
   for (let time = 0; time < 2; time += 1) await two.evaluate(() => list.release());
@@ -189,6 +190,20 @@ test('a collection stays as long as an open tab keeps it', async () => {
   assert.equal(await one.evaluate(count), 2);
   await two.evaluate(() => list.release());
   await until(one, count, 0);
+});
+
+test('a browser keeps the hull of the ranges of its open tabs', async () => {
+  const context = await device();
+  const [one, two] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const keep = (prefix) => shoal.documents('app/hull', { keep: { prefix } }).loaded().then(() => {});
+  const ids = () => shoal.documents('app/hull').live().value.map(({ id }) => id).join('');
+  await one.evaluate(() => Promise.all([...'abcde'].map((id) => shoal.documents('app/hull', { keep: false }).insert({ id, n: 1 }).acked)));
+  await Promise.all([one.evaluate(keep, 'b'), two.evaluate(keep, 'd')]);
+  await until(one, ids, 'bcd');
+  await two.evaluate(() => shoal.documents('app/hull').keep({ prefix: 'c' }));
+  await until(one, ids, 'bc');
+  await one.evaluate(() => shoal.documents('app/hull').release());
+  await until(two, ids, 'c');
 });
 
 test('a tab receives only the collections that it asks for, with their bytes unchanged', async () => {

@@ -23,7 +23,7 @@ test('no request carries the token of another user, and writes wait for their ow
   const login = { user: 'zoë', grants: ['write:app', 'write:core'] };
   const shoal = await start(t, login);
   login.user = 'ben';
-  const calls = [() => versioned(shoal, 'core/a/b').put(1), () => lock(shoal, 'core/a/lock'), () => shoal.keyspaces(), () => shoal.refreshToken()];
+  const calls = [() => versioned(shoal, 'core/a/b').put(1), () => lock(shoal, 'core/a/lock'), () => shoal.collection('app').count(), () => shoal.refreshToken()];
   for (const call of calls) await assert.rejects(call, { code: 'other_user' });
   assert.equal(shoal.status.auth, 'other-user');
 

@@ -27,8 +27,9 @@ impl Replica {
             self.keyspaces.retain(|known| known.id != before);
             self.journal.note(Record::Keyspace(before));
             for collection in self.held_of(before) {
+                let range = self.range(&collection);
                 self.release(&collection, out);
-                self.hold(Collection { keyspace: id, ..collection }, out);
+                self.hold(Collection { keyspace: id, ..collection }, range, out);
             }
         }
     }

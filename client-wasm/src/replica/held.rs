@@ -3,13 +3,14 @@
 //!
 //! Shape: a row is the merge of all states and acknowledged deltas of one key that reached this replica. A row
 //! that comes only from the replica's own writes lacks what others wrote. It is not *told*, and counts as the
-//! key's state only when the collection is complete. Rows stay encoded (`pages`) until a write or a merge needs
+//! key's state only when a listing has covered it. Rows stay encoded (`pages`) until a write or a merge needs
 //! them. Objects that the application read one by one, from collections that are
 //! not held, are kept apart: they only serve later writes that replace them.
-//! Invariant: a key is reported as absent only if its collection is complete, or if a node has sent the key's
+//! Invariant: a key is reported as absent only if a listing has covered it, or if a node has sent the key's
 //! empty state.
 
 use std::cell::RefCell;
+use std::cmp::{max, min};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,13 +49,46 @@ impl Collection {
     }
 }
 
+/// The keys from `from` on, and before `to`. The default is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRange {
+    pub from: Bytes,
+    pub to: Bytes,
+}
+
+impl KeyRange {
+    /// Returns the range of all keys that a page can name. No text has the byte 255.
+    #[must_use]
+    pub const fn all() -> Self {
+        Self { from: Bytes::new(), to: Bytes::from_static(&[255]) }
+    }
+
+    /// Returns whether `key` lies in the range.
+    #[must_use]
+    pub fn contains(&self, key: &Bytes) -> bool {
+        self.from <= *key && *key < self.to
+    }
+
+    /// Returns whether no key lies in the range.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.to <= self.from
+    }
+
+    pub(super) fn overlap(&self, other: &Self) -> Self {
+        Self { from: max(&self.from, &other.from).clone(), to: min(&self.to, &other.to).clone() }
+    }
+}
+
 /// How complete a collection is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Progress {
     /// Where the subscription continues.
     pub(super) cursor: Option<Bytes>,
-    /// Whether the subscription has sent the whole collection at least once.
-    pub(super) is_complete: bool,
+    /// The keys that are held.
+    pub(super) range: KeyRange,
+    /// The part of `range` that a subscription has sent whole, at least once.
+    pub(super) listed: KeyRange,
     /// Whether the node has forbidden the subscription on this connection.
     #[serde(skip)]
     pub(super) is_forbidden: bool,
@@ -67,7 +101,7 @@ pub(super) struct Progress {
 pub(super) struct Held {
     pub(super) collections: SortedMap<Collection, Progress>,
     pub(super) pages: Pages,
-    /// Objects of collections that are not held, the oldest first.
+    /// Objects of keys that are not held, the oldest first.
     fetched: Vec<(Place, Seen)>,
     /// The contexts of the latest acknowledged writes to keyspaces with regions, the oldest first. Another region may lack them.
     pub(super) written: Vec<(Place, EncodedContext)>,
@@ -76,14 +110,18 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Returns whether the collection of `place` is held.
+    /// Returns whether `place` lies in the range of a held collection.
     pub(super) fn holds(&self, place: &Place) -> bool {
-        self.collections.contains_key(&Collection::of(place))
+        self.collections.get(&Collection::of(place)).is_some_and(|progress| progress.range.contains(&place.key))
+    }
+
+    fn is_listed(&self, place: &Place) -> bool {
+        self.collections.get(&Collection::of(place)).is_some_and(|progress| progress.listed.contains(&place.key))
     }
 
     /// Returns whether this replica knows the server's state at `place`, which may be that the key is absent.
     pub(super) fn knows(&self, place: &Place) -> bool {
-        self.is_complete(&Collection::of(place)) || self.is_told(place) == Some(true)
+        self.is_listed(place) || self.is_told(place) == Some(true)
     }
 
     /// Returns whether a node has sent the state of a key; `None` if it has no row.
@@ -103,7 +141,8 @@ impl Held {
     /// Returns all that this replica has of `place`, whether it may be shown or not.
     pub(super) fn seen(&self, place: &Place) -> Option<Seen> {
         let fetched = || self.fetched.iter().find(|(known, _)| known == place).map(|(_, seen)| seen.clone());
-        self.row(place).or_else(fetched)
+        // The key may have been deleted between that read and a listing.
+        self.row(place).or_else(|| if self.is_listed(place) { None } else { fetched() })
     }
 
     /// Decodes a row. An unreadable one counts as absent, so the next state of its key replaces it.
@@ -178,7 +217,7 @@ impl Held {
     /// Drops a collection.
     pub(super) fn release(&mut self, collection: &Collection) {
         self.collections.remove(collection);
-        self.pages.clear(collection);
+        self.pages.trim(collection, &KeyRange::default());
     }
 
     /// Notes how far a subscription has come.
@@ -186,13 +225,6 @@ impl Held {
         if let Some(progress) = self.collections.get_mut(collection) {
             progress.cursor = Some(cursor);
         }
-    }
-
-    /// Marks a collection as complete. Returns whether the collection is held.
-    pub(super) fn caught_up(&mut self, collection: &Collection, cursor: Bytes) -> bool {
-        let Some(progress) = self.collections.get_mut(collection) else { return false };
-        *progress = Progress { cursor: Some(cursor), is_complete: true, is_forbidden: false, again_at: None };
-        true
     }
 
     /// Schedules another subscription after one has ended.
@@ -204,10 +236,6 @@ impl Held {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.collections.values().filter_map(|progress| progress.again_at).min()
-    }
-
-    pub(super) fn is_complete(&self, collection: &Collection) -> bool {
-        self.collections.get(collection).is_some_and(|progress| progress.is_complete)
     }
 
     /// Forgets what holds for one connection only.

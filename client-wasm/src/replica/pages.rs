@@ -13,7 +13,7 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::sorted::SortedMap;
 
-use super::Collection;
+use super::{Collection, KeyRange};
 
 /// Immutable bytes in the memory of the host. In a browser, the engine and the page's queries share one copy.
 #[cfg(target_arch = "wasm32")]
@@ -99,12 +99,20 @@ impl Pages {
         }
     }
 
-    /// Removes all rows of a collection.
-    pub(super) fn clear(&mut self, collection: &Collection) {
+    /// Removes the rows of a collection outside of `range`.
+    pub(super) fn trim(&mut self, collection: &Collection, range: &KeyRange) {
         self.publish_draft();
-        loop {
-            let Some(start) = self.of(collection).next().map(|(start, _)| start.clone()) else { return };
-            self.publish(start, &[]);
+        let mut starts = Vec::new();
+        for (start, _) in self.of(collection) {
+            starts.push(start.clone());
+        }
+        for start in starts {
+            let page = self.by_start.get(&start).map(|page| page.to_vec()).unwrap_or_default();
+            let kept = &page[find(&page, &range.from, 0).start..];
+            let kept = &kept[..find(kept, &range.to, 0).start];
+            if kept.len() < page.len() {
+                self.publish(start, kept);
+            }
         }
     }
 

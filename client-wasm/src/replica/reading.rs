@@ -10,9 +10,9 @@ use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::WallTime;
 
 use super::seen::Seen;
-use super::{Blob, Collection, EntryId, Failure, Replica, WriteId};
+use super::{Blob, Collection, EntryId, Failure, KeyRange, Replica, WriteId};
 
-/// This replica does not know the key: its collection is not held, or has not arrived completely. Ask a node.
+/// This replica does not know the key: it is not held, or its range has not arrived completely. Ask a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not available offline")]
 pub struct NotAvailableOffline;
@@ -74,10 +74,16 @@ impl Replica {
         self.held.pages.by_start.get(start)
     }
 
-    /// Returns whether all of a collection has arrived once.
+    /// Returns the range of a collection that is held; an empty one if there is none.
     #[must_use]
-    pub fn is_complete(&self, collection: &Collection) -> bool {
-        self.held.is_complete(collection)
+    pub fn range(&self, collection: &Collection) -> KeyRange {
+        self.held.collections.get(collection).map(|progress| progress.range.clone()).unwrap_or_default()
+    }
+
+    /// Returns the part of that range that has arrived whole, unless it is empty.
+    #[must_use]
+    pub fn listed(&self, collection: &Collection) -> Option<&KeyRange> {
+        self.held.collections.get(collection).map(|progress| &progress.listed).filter(|listed| !listed.is_empty())
     }
 
     /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
@@ -86,16 +92,17 @@ impl Replica {
         self.held.held_keys(collection)
     }
 
-    /// Returns the keys of a collection with counters that the session has added to, or with writes that a region may lack.
+    /// Returns the held keys of a collection with counters that the session has added to, or with writes that a region may lack.
     #[must_use]
     pub fn own_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
         if let Some(session) = &self.minter.session {
-            for place in session.counter_places().filter(|place| collection.has(place)) {
+            for place in session.counter_places().filter(|place| collection.has(place) && self.held.holds(place)) {
                 keys.insert(place.key.clone());
             }
         }
-        for (place, _) in self.held.written.iter().filter(|(place, _)| collection.has(place)) {
+        for (place, _) in self.held.written.iter().filter(|(place, _)| collection.has(place) && self.held.holds(place))
+        {
             keys.insert(place.key.clone());
         }
         keys

@@ -12,9 +12,10 @@ use shoal_protocol::object::Object;
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Instant, Now};
 
+use super::held::Progress;
 use super::journal::Record;
 use super::outbox::{Entry, Stage};
-use super::{Collection, Effect, EntryId, Failure, Outcome, Replica, Told, crowded};
+use super::{Collection, Effect, EntryId, Failure, KeyRange, Outcome, Replica, Told, crowded};
 
 impl Replica {
     /// Begins with the node's session, and subscribes to all held collections.
@@ -255,12 +256,12 @@ impl Replica {
             self.held.pages.set(&place, None);
             out.push(Effect::Changed(place));
         }
-        let was_complete = self.held.is_complete(&collection);
-        if self.held.caught_up(&collection, cursor) {
-            self.journal.note(Record::Collection(collection.clone()));
-            if !was_complete {
-                out.push(Effect::CollectionChanged(collection));
-            }
+        let Some(progress) = self.held.collections.get_mut(&collection) else { return };
+        (progress.cursor, progress.is_forbidden, progress.again_at) = (Some(cursor), false, None);
+        self.journal.note(Record::Collection(collection.clone()));
+        if progress.listed != progress.range {
+            progress.listed = progress.range.clone();
+            out.push(Effect::CollectionChanged(collection));
         }
     }
 
@@ -273,22 +274,32 @@ impl Replica {
 
     /// Deletes the rows and the cursor of a collection that stays held.
     pub(super) fn empty(&mut self, collection: &Collection, out: &mut Vec<Effect>) {
-        if self.held.is_complete(collection) || self.held.pages.of(collection).next().is_some() {
+        if self.listed(collection).is_some() || self.held.pages.of(collection).next().is_some() {
+            let range = self.range(collection);
             self.release(collection, out);
-            self.held.collections.insert(collection.clone(), Default::default());
+            self.held.collections.insert(collection.clone(), Progress { range, ..Progress::default() });
         }
     }
 
-    pub(super) fn hold(&mut self, collection: Collection, out: &mut Vec<Effect>) {
-        if self.held.collections.get(&collection).is_some_and(|progress| !progress.is_forbidden) {
-            return;
+    /// Sets the range of a collection. A narrower one keeps its subscription. Any other is listed again, because the cursor
+    /// has passed the changes of its new keys.
+    pub(super) fn hold(&mut self, collection: Collection, range: KeyRange, out: &mut Vec<Effect>) {
+        let known = self.held.collections.remove(&collection);
+        let mut progress = known.filter(|progress| !progress.is_forbidden).unwrap_or_default();
+        if progress.range != range {
+            self.held.pages.trim(&collection, &range);
+            self.journal.note(Record::Collection(collection.clone()));
+            out.push(Effect::CollectionChanged(collection.clone()));
         }
-        self.held.collections.insert(collection.clone(), Default::default());
-        self.journal.note(Record::Collection(collection.clone()));
-        out.push(Effect::CollectionChanged(collection.clone()));
-        if self.delivery.is_connected() {
-            out.push(Effect::Watch { collection, cursor: None });
+        if progress.range.overlap(&range) != range {
+            (progress.cursor, progress.again_at) = (None, None);
+            if self.delivery.is_connected() {
+                out.push(Effect::Watch { collection: collection.clone(), cursor: None });
+            }
         }
+        progress.listed = progress.listed.overlap(&range);
+        progress.range = range;
+        self.held.collections.insert(collection, progress);
     }
 
     pub(super) fn release(&mut self, collection: &Collection, out: &mut Vec<Effect>) {

@@ -17,7 +17,7 @@ use shoal_protocol::time::Now;
 
 use super::{Action, DEADLINE_MS, QueryError, RequestPurpose, Tab};
 use crate::conversation::BrowserRequest;
-use crate::replica::{Collection, Input, Told};
+use crate::replica::{Collection, Input, KeyRange, Told};
 
 /// The state of a subscription. It ends with the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,10 +112,11 @@ impl Tab {
 
     /// Sends the next request of a subscription.
     fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
+        let KeyRange { from, to } = self.replica.range(&collection);
         let Some(subscription) = self.subscription(&collection) else { return };
         let body = BrowserRequest::Data(match subscription.reading.clone() {
             Some(place) => DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }),
-            None => subscription.watching.request(),
+            None => subscription.watching.request_within(Some(from), Some(to)),
         });
         let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
         if let Some(subscription) = self.subscription(&collection) {
@@ -131,6 +132,7 @@ impl Tab {
         response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
+        let is_partial = self.replica.range(collection) != KeyRange::all();
         let Some(subscription) = self.subscription(collection) else { return };
 
         let response = match response {
@@ -171,7 +173,8 @@ impl Tab {
                 end = Some(event);
             }
         }
-        if !rows.is_empty() {
+        // The cursor of a range also passes the changes of other keys. The next connection should not read these again.
+        if !rows.is_empty() || is_partial && subscription.watching.is_waiting() {
             let cursor = cursor.filter(|_| end.is_none());
             self.handle(now, Input::Told(Told { collection: collection.clone(), rows, horizon, cursor }), out);
         }
@@ -212,12 +215,9 @@ impl Tab {
     }
 }
 
-/// Returns whether a response has changes so few that the node's limits cannot have cut it short. Waiting for an
-/// empty response would never end in a busy collection.
-fn ends_backlog(response: &ClientResponse) -> bool {
-    let ClientResponse::Changes(changes) = response else { return false };
-    let bytes: usize = changes.rows.iter().map(|row| row.key.len() + row.object.len()).sum();
-    changes.cursor.is_some() && changes.rows.len() < BACKLOG_ROWS_MIN && bytes < BACKLOG_BYTES_MIN
+/// Returns whether the node has sent all changes so far. Waiting for an empty response would never end in a busy collection.
+const fn ends_backlog(response: &ClientResponse) -> bool {
+    matches!(response, ClientResponse::Changes(changes) if changes.cursor.is_some() && !changes.has_more)
 }
 
 /// How long a node waits for a change before it responds that there was none. A subscription that is dropped counts at its node
@@ -225,7 +225,3 @@ fn ends_backlog(response: &ClientResponse) -> bool {
 const WAIT_MS: u32 = 20_000;
 /// The same until a subscription is live. Guess: replicas need much less to report their changes.
 const CATCH_UP_MS: u32 = 1_000;
-/// Rows from which on more may follow a response: half of the keys in one report of a replica.
-const BACKLOG_ROWS_MIN: usize = 128;
-/// The same for bytes: half of the names in one report.
-const BACKLOG_BYTES_MIN: usize = 8 << 10;

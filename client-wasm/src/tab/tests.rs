@@ -19,7 +19,7 @@ use shoal_protocol::watch::Changes;
 
 use super::*;
 use crate::replica::tests::keyspace;
-use crate::replica::{Basis, Failure};
+use crate::replica::{Basis, Failure, KeyRange};
 
 /// A connected tab, its open requests, and the actions that it returned.
 struct Rig {
@@ -139,7 +139,12 @@ impl Rig {
     }
 
     fn changes(&mut self, rows: Vec<Row>, cursor: Option<&'static str>) -> ClientRequest {
-        self.respond(ClientResponse::Changes(Changes { rows, cursor: cursor.map(Into::into), horizon: Day::NONE }))
+        self.respond(ClientResponse::Changes(Changes {
+            rows,
+            cursor: cursor.map(Into::into),
+            horizon: Day::NONE,
+            has_more: false,
+        }))
     }
 
     fn list(&mut self, rows: Vec<Row>) {
@@ -154,7 +159,7 @@ impl Rig {
     /// Returns a tab that holds a collection with the key `a`.
     fn holding() -> Self {
         let mut rig = Self::new();
-        rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+        rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
         rig.list(vec![row("a", 1)]);
         rig
     }
@@ -185,7 +190,7 @@ fn shown(n: u64) -> Option<View> {
 #[test]
 fn a_held_collection_is_listed_and_then_followed() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     assert_eq!(rig.view("b"), None, "no node has said that it does not exist");
     rig.list(vec![row("a", 1)]);
     assert_eq!((rig.view("a"), rig.view("b")), (shown(1), Some(View::Absent)));
@@ -202,7 +207,7 @@ fn a_held_collection_is_listed_and_then_followed() {
 #[test]
 fn a_first_listing_continues_where_it_was_interrupted() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     rig.changes(vec![], Some("begin"));
     rig.respond(ClientResponse::Page(Page {
         rows: vec![row("a", 1)],
@@ -230,7 +235,7 @@ fn a_first_listing_continues_where_it_was_interrupted() {
 #[test]
 fn keys_that_a_new_listing_does_not_have_are_gone() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     rig.list(vec![row("a", 1), row("b", 1)]);
     rig.changes(vec![], None);
     rig.list(vec![row("b", 2)]);
@@ -315,7 +320,7 @@ fn a_dropped_keyspace_is_replaced_by_its_successor_and_its_open_writes_are_given
 #[test]
 fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_response() {
     let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     let operation = Operation::CounterAdd { by: 4 };
     let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(now(), write, out));
@@ -396,7 +401,12 @@ fn a_value_whose_removal_the_cluster_has_purged_leaves_the_copy() {
     let mint = Mint { dot: Dot { actor: Actor::session(20_000, 9), n: 1 }, prev: 0, hlc: Hlc(2), total: None };
     let again = bind(&Operation::AddSibling { value: Value::json("2") }, &mint, &Object::default()).unwrap();
     let rows = vec![Row { object: again.encode(), ..row("a", 2) }];
-    rig.respond(ClientResponse::Changes(Changes { rows, cursor: Some("next".into()), horizon: Day(19_990) }));
+    rig.respond(ClientResponse::Changes(Changes {
+        rows,
+        cursor: Some("next".into()),
+        horizon: Day(19_990),
+        has_more: false,
+    }));
     assert_eq!(rig.view("a"), shown(2));
 }
 
@@ -418,7 +428,8 @@ fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
 
     rig.told.clear();
     rig.connect();
-    rig.changes(vec![row("b", 1); 256], Some("full"));
+    let filtered = Changes { rows: vec![], cursor: Some("full".into()), horizon: Day::NONE, has_more: true };
+    rig.respond(ClientResponse::Changes(filtered));
     assert_eq!(rig.state(), SubscriptionState::Behind);
     rig.changes(vec![row("c", 1)], Some("rest"));
     assert_eq!(rig.state(), SubscriptionState::Live);
@@ -460,7 +471,7 @@ fn a_forbidden_collection_loses_its_rows_and_is_listed_again_on_request() {
     rig.act(|tab, out| tab.confirm_refusal(now(), number, out));
     assert_eq!((rig.view("a"), rig.state(), rig.tab.next_deadline()), (None, failed(forbidden()), None));
 
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     rig.list(vec![row("a", 1)]);
     assert_eq!((rig.view("a"), rig.state()), (shown(1), SubscriptionState::Live));
 }

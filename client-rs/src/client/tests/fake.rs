@@ -372,7 +372,7 @@ impl World {
             context: Some(seal(place, object.context())),
         };
         let rows = self.objects.iter().filter(|_| watch.cursor.is_some()).filter(of_collection).map(row).collect();
-        Changes { rows, cursor: Some("on".into()), horizon: Day::NONE }
+        Changes { rows, cursor: Some("on".into()), horizon: Day::NONE, has_more: false }
     }
 
     fn routes(&self) -> Result<ClientResponse, RequestError> {

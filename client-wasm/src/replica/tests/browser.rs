@@ -55,7 +55,7 @@ impl Browser {
     pub(super) fn holding(now: Now, keyspace: &KeyspaceInfo, collection: &Collection) -> Self {
         let mut browser = Self::new(now);
         browser.give(Input::Keyspace(keyspace.clone()));
-        browser.give(Input::Hold(collection.clone()));
+        browser.give(Input::Hold(collection.clone(), KeyRange::all()));
         browser.settle_store();
         browser
     }

@@ -1,4 +1,4 @@
-//! Tests of a collection that is listed again.
+//! Tests of a collection that is listed again, or whose range changes.
 
 use shoal_protocol::client::Written;
 use shoal_protocol::object::merge;
@@ -18,6 +18,11 @@ impl Rig {
             panic!("no write")
         };
         Object::decode(&write.delta).unwrap()
+    }
+
+    fn keep(&mut self, from: &'static str, to: &'static str) {
+        let range = KeyRange { from: from.into(), to: to.into() };
+        self.act(|tab, out| tab.handle(now(), Input::Hold(collection(), range), out));
     }
 
     /// Responds to the read that ends a listing.
@@ -88,4 +93,51 @@ fn an_own_write_stays_visible_in_a_region_that_lacks_it() {
 
     rig.act(|tab, out| tab.fetch(5, place("b"), None, out));
     assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some()));
+}
+
+#[test]
+fn a_narrower_range_drops_rows_and_keeps_its_cursor_across_a_reload() {
+    let mut rig = Rig::holding();
+    rig.changes(vec![row("b", 2), row("d", 3)], Some("next"));
+    rig.keep("b", "d");
+    rig.changes(vec![row("a", 4)], Some("late"));
+    rig.changes(vec![], Some("filtered"));
+
+    let tab = Tab::load(rig.commits.concat(), None, 1, &mut Vec::new()).unwrap();
+    let mut next = Rig { tab, ..Rig::new() };
+    next.connect();
+    for rig in [rig, next] {
+        assert_eq!(["a", "b", "c", "d"].map(|key| rig.view(key)), [None, shown(2), Some(View::Absent), None]);
+        let [(_, Data(DataRequest::Watch(watch)))] = &rig.in_flight[..] else { panic!("{:?}", rig.in_flight) };
+        let asked = [watch.cursor.clone(), watch.from.clone(), watch.to.clone()];
+        assert_eq!(asked, ["filtered", "b", "d"].map(|text| Some(Bytes::from(text))));
+    }
+}
+
+#[test]
+fn the_new_keys_of_a_wider_range_are_unknown_until_they_are_listed() {
+    let mut rig = Rig::holding();
+    rig.keep("a", "c");
+    rig.keep("a", "e");
+    rig.changes(vec![row("d", 2)], Some("of the old subscription"));
+    assert_eq!(["a", "b", "c", "d"].map(|key| rig.view(key)), [shown(1), Some(View::Absent), None, None]);
+
+    rig.list(vec![row("c", 3)]);
+    let views = ["a", "c", "d", "e"].map(|key| rig.view(key));
+    assert_eq!(views, [Some(View::Absent), shown(3), Some(View::Absent), None]);
+}
+
+#[test]
+fn a_running_total_outlasts_the_range_of_its_key() {
+    let mut rig = Rig::holding();
+    let first = rig.write_acked(WriteId(1), "votes", Operation::CounterAdd { by: 5 });
+    rig.keep("a", "b");
+    let second = rig.write_acked(WriteId(2), "votes", Operation::CounterAdd { by: 1 });
+    assert_eq!(rig.view("votes"), None);
+
+    rig.in_flight.clear();
+    rig.keep("a", "z");
+    rig.list(vec![]);
+    rig.show(&merge(&first, &second));
+    assert_eq!(rig.view("votes"), Some(View::Counter(6)));
 }

@@ -14,8 +14,10 @@ mod recent;
 pub(crate) mod shared;
 mod watched;
 
+use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
+use bytes::Bytes;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
@@ -34,6 +36,8 @@ use super::{ClusterView, OpContext, Step, validate};
 #[derive(Debug)]
 pub(crate) struct Watch {
     watched: Watched,
+    /// The keys whose rows the client gets. Polls and cursors ignore them, so that watches of all ranges share one poll.
+    keys: (Bound<Bytes>, Bound<Bytes>),
     cursor: WatchCursor,
     /// The `lsns_sum` of the cursor as the client has sent it.
     lsns_sum: u64,
@@ -53,16 +57,25 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn new(cluster: ClusterView<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
         let watched = Watched::new(cluster, watch.place, watch.partition)?;
-        Ok(match watch.cursor {
+        for key in watch.from.iter().chain(&watch.to) {
+            validate::names(&[], key)?;
+        }
+        // As in `Watched`, copies let go of the request's buffer.
+        let [from, to] = [watch.from, watch.to].map(|key| key.as_deref().map(Bytes::copy_from_slice));
+        let keys = (from.map_or(Bound::Unbounded, Bound::Included), to.map_or(Bound::Unbounded, Bound::Excluded));
+
+        let unbounded = match watch.cursor {
             Some(bytes) => Self::at(WatchCursor::decode(&bytes, watched.hash)?, watched),
             None => Self::polling(cluster, watched, PollKind::Beginning, Marks::new()),
-        })
+        };
+        Ok(Self { keys, ..unbounded })
     }
 
     fn at(cursor: WatchCursor, watched: Watched) -> Self {
         let (poll, waits_at, joins_until, failure, quiet_at) = Default::default();
         let lsns_sum = lsns_sum(&cursor.marks);
-        Self { watched, cursor, lsns_sum, poll, waits_at, joins_until, failure, quiet_at, has_responded: false }
+        let keys = (Bound::Unbounded, Bound::Unbounded);
+        Self { watched, keys, cursor, lsns_sum, poll, waits_at, joins_until, failure, quiet_at, has_responded: false }
     }
 
     fn polling(cluster: ClusterView<'_>, watched: Watched, kind: PollKind, marks: Marks) -> Self {
@@ -121,7 +134,7 @@ impl Watch {
         if self.poll.is_some() {
             return self.step_poll(cx, |poll, cx| poll.expired(cx));
         }
-        self.follow(cx).unwrap_or_else(|| self.respond_with(Vec::new(), cx.cluster.calendar.horizon))
+        self.follow(cx).unwrap_or_else(|| self.respond_with(Vec::new(), cx.cluster.calendar.horizon, false))
     }
 
     /// Fails if the keyspace was dropped, because no replica reports that.
@@ -192,6 +205,9 @@ impl Watch {
             step = poll.go_alone(cx);
         }
         self.poll = Some(poll);
+        if let Step::Respond(Ok(ClientResponse::Changes(changes))) = &mut step {
+            changes.has_more = self.filter(&mut changes.rows);
+        }
         self.has_responded = matches!(step, Step::Respond(_));
         step
     }
@@ -203,12 +219,13 @@ impl Watch {
             return None;
         }
         let recent = cx.shared_polls.visit(now, id, &self.watched, cx.account.tenant())?;
-        let (rows, horizon) = recent.advance(cx.cluster, &mut self.cursor)?;
+        let (mut rows, horizon) = recent.advance(cx.cluster, &mut self.cursor)?;
+        let has_more = self.filter(&mut rows);
         self.cursor.horizon = self.watched.horizon(cx.cluster);
 
         let quiet_at = *self.quiet_at.get_or_insert_with(|| now + cx.deadline.since(now).saturating_sub(transit(cx)));
         let is_due = !rows.is_empty() || quiet_at <= now || has_aged(self.lsns_sum, &self.cursor.marks);
-        Some(if is_due { self.respond_with(rows, horizon) } else { self.wait(cx, id, quiet_at) })
+        Some(if is_due { self.respond_with(rows, horizon, has_more) } else { self.wait(cx, id, quiet_at) })
     }
 
     /// Waits for the next round of a shared poll.
@@ -222,9 +239,17 @@ impl Watch {
         Step::Pending
     }
 
-    fn respond_with(&mut self, rows: Vec<Row>, horizon: Day) -> Step {
+    /// Removes the rows outside of the range. Returns whether all rows were so many that a limit may have cut them short.
+    fn filter(&self, rows: &mut Vec<Row>) -> bool {
+        let has_more = rows.len() >= BACKLOG_ROWS_MIN
+            || rows.iter().map(|row| row.key.len() + row.object.len()).sum::<usize>() >= BACKLOG_BYTES_MIN;
+        rows.retain(|row| self.keys.contains(&row.key));
+        has_more
+    }
+
+    fn respond_with(&mut self, rows: Vec<Row>, horizon: Day, has_more: bool) -> Step {
         let cursor = Some(std::mem::take(&mut self.cursor).encode(self.watched.hash));
-        self.respond(Ok(Changes { rows, cursor, horizon }))
+        self.respond(Ok(Changes { rows, cursor, horizon, has_more }))
     }
 
     fn respond(&mut self, result: Result<Changes, RequestError>) -> Step {
@@ -240,3 +265,7 @@ fn transit(cx: &OpContext<'_>) -> Duration {
 
 /// Time after which a response counts as late. Guess: a round trip around the world.
 const TRANSIT: Duration = Duration::from_millis(250);
+/// Rows from which on more may follow a response: half of the keys in one report of a replica.
+const BACKLOG_ROWS_MIN: usize = 128;
+/// The same for bytes: half of the names in one report.
+const BACKLOG_BYTES_MIN: usize = 8 << 10;

@@ -102,7 +102,9 @@ impl Browsers {
                 let copy = visit.device.view(place);
                 let agrees =
                     |copy: &View| copy == stored || may_lose && self.ledger.agree_on_certain(key, copy, stored);
-                if visit.device.holds(place) && !copy.as_ref().is_some_and(agrees) {
+                let is_right =
+                    if visit.device.holds(place) { copy.as_ref().is_some_and(agrees) } else { copy.is_none() };
+                if !is_right {
                     return Some(format!(
                         "the copy of {place:?} in browser {index} shows {copy:?}, the cluster {stored:?}"
                     ));
@@ -141,7 +143,7 @@ impl Sim {
             Backdrop::Days => self.scenario.tombstone_gc.day_ms as u64,
         };
 
-        // The second browser writes to the last collection without holding it.
+        // The second browser writes to the last collection without holding it, and holds changing ranges of the first.
         let mut cx = BrowserContext { world: &mut self.world, ledger: &mut ledger };
         let visits = [0, 1].map(|index: usize| {
             let held = collections[..2 - index].to_vec();

@@ -126,6 +126,19 @@ fn a_state_that_a_late_replica_reports_goes_only_to_watches_without_a_receipt_fo
 }
 
 #[test]
+fn watches_of_ranges_share_a_poll_and_only_their_own_keys_wake_them() {
+    let (mut scene, cursor) = Scene::watched(1);
+    let all = shoal_protocol::watch::Watch::new(Place { key: Bytes::new(), ..place() }, cursor);
+    for (from, to) in [(Some(place().key), None), (None, Some(place().key))] {
+        scene.start(DataRequest::Watch(shoal_protocol::watch::Watch { from, to, ..all.clone() }));
+    }
+    assert_eq!((scene.exchange(), scene.watches.open.len()), (Vec::new(), 3));
+
+    let woken = scene.store(&[1, 2, 3], &put(1)).exchange();
+    assert_eq!((woken.len(), objects(&woken)), (2, vec![put(1), put(1)]));
+}
+
+#[test]
 fn a_slow_watch_gets_the_newest_state_from_memory() {
     let (mut scene, _) = Scene::watched(1);
     let cursor = scene.store(&[1, 2, 3], &put(1)).exchange().remove(0).cursor;

@@ -71,6 +71,28 @@ fn a_key_that_one_replica_reports_is_read_from_all() {
 }
 
 #[test]
+fn changes_outside_of_a_range_are_left_out_but_count_as_a_backlog() {
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
+
+    let mint = Mint { dot: Dot { actor: Actor(7), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let value = Value::json(format!("{:?}", "x".repeat(8 << 10)));
+    let large = bind(&Operation::Replace { value }, &mint, &Object::default()).unwrap();
+    for (object, has_more) in [(put(1), false), (large, true)] {
+        let mut scene = Scene::new();
+        let all = watch::Watch::new(Place { key: Bytes::new(), ..place() }, scene.cursor());
+        scene.start(DataRequest::Watch(watch::Watch { from: Some("l".into()), ..all }));
+        scene.respond(1, changed(&[("k", 11)], 11, false));
+        scene.wait(5);
+        scene.respond(1, shown(&object, 11));
+        scene.respond(2, shown(&Object::default(), 0));
+        let changes = scene.changes();
+        assert_eq!((changes.rows.len(), changes.has_more), (0, has_more));
+    }
+}
+
+#[test]
 fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
@@ -138,7 +160,7 @@ fn a_watch_goes_on_without_one_replica_and_restarts_without_two() {
     // without a gap.
     scene.respond(3, changed(&[], 1, true));
     scene.respond(2, changed(&[], 1, true));
-    assert_eq!(scene.changes(), Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE });
+    assert_eq!(scene.changes(), Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE, has_more: false });
     scene.watch(cursor.clone());
     scene.down(3);
     scene.wait(1_000);

@@ -355,7 +355,12 @@ impl ChangePoll {
 }
 
 fn cursor_is_lost() -> Step {
-    Step::Respond(Ok(ClientResponse::Changes(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE })))
+    Step::Respond(Ok(ClientResponse::Changes(Changes {
+        rows: Vec::new(),
+        cursor: None,
+        horizon: Day::NONE,
+        has_more: false,
+    })))
 }
 
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of their

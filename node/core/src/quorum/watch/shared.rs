@@ -245,7 +245,7 @@ impl SharedPolls {
         result: Result<ClientResponse, RequestError>,
     ) -> PollOutcome<(BTreeSet<OpId>, usize)> {
         let Some(poll) = self.polls.get_mut(&id) else { return Err(None) };
-        let Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })) = result else {
+        let Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon, .. })) = result else {
             return Err(result.err());
         };
         let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else { return Err(None) };

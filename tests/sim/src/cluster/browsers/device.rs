@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use shoal_client_wasm::replica::{Collection, Input, StoredRecord, Table, Witness};
+use shoal_client_wasm::replica::{Collection, Input, KeyRange, StoredRecord, Table, Witness};
 use shoal_client_wasm::tab::{Action, QueryError, SubscriptionState, Tab};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
@@ -29,6 +29,8 @@ pub(super) struct BrowserDevice {
     tab: Tab,
     keyspace: KeyspaceInfo,
     held: Vec<Collection>,
+    /// The keys that it holds of each of them.
+    range: KeyRange,
     store: BrowserStore,
     link: Option<BrowserLink>,
     /// Whether the tab has reported that its node is outside of the keyspace's regions.
@@ -63,6 +65,7 @@ impl BrowserDevice {
             tab,
             keyspace,
             held,
+            range: KeyRange::all(),
             store: BrowserStore::default(),
             link: None,
             must_move: false,
@@ -81,7 +84,7 @@ impl BrowserDevice {
     }
 
     pub(super) fn holds(&self, place: &Place) -> bool {
-        self.held.contains(&Collection::of(place))
+        self.held.contains(&Collection::of(place)) && self.range.contains(&place.key)
     }
 
     /// Returns what the page shows of a key; `None` if that is not available offline.
@@ -235,10 +238,21 @@ impl BrowserDevice {
         }
     }
 
+    /// Widens, narrows or moves the range. Keys are the names of their types, from `Counter` to `Set`.
+    pub(super) fn change_range(&mut self, cx: &mut BrowserContext<'_>) {
+        cx.world.count("browser ranges changed");
+        let (from, to) = self.dice.pick(&[("", "Z"), ("", "Map"), ("Document", "Set"), ("Map", "Z")]);
+        self.trace(cx, "keeps", || format!("{from}..{to}"));
+        self.range = KeyRange { from: from.into(), to: to.into() };
+        self.hold(cx);
+    }
+
     /// Names the keyspace and the collections, as a page does whenever it is opened.
     fn hold(&mut self, cx: &mut BrowserContext<'_>) {
         let keyspace = Input::Keyspace(self.keyspace.clone());
-        for input in [keyspace].into_iter().chain(self.held.clone().into_iter().map(Input::Hold)) {
+        let range = self.range.clone();
+        let holds = self.held.clone().into_iter().map(|collection| Input::Hold(collection, range.clone()));
+        for input in [keyspace].into_iter().chain(holds) {
             self.act(cx, |tab, now, out| tab.handle(now, input, out));
         }
     }

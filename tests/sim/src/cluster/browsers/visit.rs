@@ -88,6 +88,7 @@ impl Visit {
             15 => device.roll_back(cx),
             16 => device.lose_witness(cx),
             17..=69 => device.write(cx),
+            70..=72 if device.index == 1 => device.change_range(cx),
             _ => device.read(cx),
         }
     }

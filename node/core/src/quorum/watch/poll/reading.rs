@@ -166,7 +166,7 @@ impl ChangePoll {
         let marks = std::mem::take(&mut self.told);
         let cursor = WatchCursor { marks, receipt: None, horizon: self.horizon }.encode(self.watched.hash);
         let horizon = began.map_or(cx.cluster.calendar.horizon, |(_, horizon)| horizon);
-        Step::Respond(Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon })))
+        Step::Respond(Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon, has_more: false })))
     }
 }
 
