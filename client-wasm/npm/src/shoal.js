@@ -70,6 +70,8 @@ export class Shoal extends Observable {
   #canLead = true;
   #groups;
   #offeredAt = -Infinity;
+  // Whether this tab has tried to give the leading one a token, since that last had one.
+  #hasOffered;
   #closed = new AbortController();
   // Functions that make the writes that `yjs.js` still collects.
   flushers = new Set();
@@ -429,8 +431,8 @@ export class Shoal extends Observable {
   }
 
   // Tells the collections, and the calls that wait for them, why they cannot load.
-  #noteObstacle({ state, auth, problem }) {
-    const obstacle = this.#failure ?? (state === 'closed' ? state : (OBSTACLES[auth] ?? OBSTACLES[state]));
+  #noteObstacle({ state, auth, problem, leads }) {
+    const obstacle = this.#failure ?? (state === 'closed' ? state : ((leads || this.#hasOffered) && OBSTACLES[auth]) || OBSTACLES[state]);
     if (obstacle === this.#obstacle) return;
     this.#obstacle = obstacle;
     this.#mirror.problem = this.#failure ?? (obstacle && new ShoalError(obstacle, problem ?? state));
@@ -459,7 +461,7 @@ export class Shoal extends Observable {
       this.#know(message.keyspaces);
       this.#mirror.change(message);
       if (message.outbox) this.#showOutbox(message.outbox, isAll);
-      if (message.status.auth === 'ok') this.#offeredAt = -Infinity;
+      if (message.status.auth === 'ok') [this.#offeredAt, this.#hasOffered] = [-Infinity, false];
       this.#pending = message.status.pending;
       this.#tell(message.status);
       if (isAll && !this.#isTold) this.#repeatRequests();
@@ -489,7 +491,10 @@ export class Shoal extends Observable {
   #offerToken() {
     if (!this.#needsToken() || performance.now() - this.#offeredAt < OFFER_MS) return;
     this.#offeredAt = performance.now();
-    this.#options.token().then((token) => token && this.#request('present', [token])).catch(() => {});
+    this.#options.token().then((token) => token && this.#request('present', [token])).catch(() => {}).then(() => {
+      this.#hasOffered = this.#needsToken();
+      this.#tell();
+    });
   }
 
   // Tells a new leading tab of the requests in flight, and of what the last one may not have stored.

@@ -38,7 +38,7 @@ async function request(name, { ifAvailable, mode }, hold) {
   if (ifAvailable && queues.has(name)) return hold(null);
   queues.set(name, Promise.resolve(queues.get(name)).then(() => hold({})));
 }
-Object.defineProperty(globalThis, 'navigator', { value: { locks: { request } } });
+Object.defineProperty(globalThis, 'navigator', { value: { locks: { request, query: async () => ({ held: [] }) } } });
 
 let isLost;
 globalThis.BroadcastChannel = class extends BroadcastChannel {

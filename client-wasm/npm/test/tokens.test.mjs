@@ -83,3 +83,18 @@ test('a removed member loses the copy of a collection, and gets it back with the
   await team.until(() => team.state === 'live');
   assert.deepEqual([team.error, team.register('plan').value], [null, 'secret']);
 });
+
+test('a collection fails to load while a login is needed, and loads after it', async (t) => {
+  const login = { user: 'ada', grants: ['write:app'] };
+  const shoal = await start(t, login);
+  login.user = 'ben';
+  await assert.rejects(shoal.refreshToken());
+  const list = shoal.collection('app/waiting');
+  await assert.rejects(list.loaded(), { code: 'other_user' });
+  assert.deepEqual([list.state, list.error.code], ['failed', 'other_user']);
+
+  login.user = 'ada';
+  await shoal.refreshToken();
+  await list.until(() => list.state === 'live');
+  assert.equal(list.error, null);
+});

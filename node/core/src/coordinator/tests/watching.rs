@@ -72,10 +72,6 @@ fn a_key_that_one_replica_reports_is_read_from_all() {
 
 #[test]
 fn changes_outside_of_a_range_are_left_out_but_count_as_a_backlog() {
-    use shoal_protocol::causality::Dot;
-    use shoal_protocol::object::{Mint, Operation, Value, bind};
-    use shoal_protocol::time::Hlc;
-
     let mint = Mint { dot: Dot { actor: Actor(7), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let value = Value::json(format!("{:?}", "x".repeat(8 << 10)));
     let large = bind(&Operation::Replace { value }, &mint, &Object::default()).unwrap();
