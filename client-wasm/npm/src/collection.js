@@ -102,10 +102,10 @@ export class Source extends Observable {
   live(query) {
     const { rows, name } = this.#access;
     const [checked, id] = [new Query(query, name), stringify(query)];
+    checkUnlimited(checked);
     rows.checkKept();
     let live = this.#lives.get(id)?.deref();
     if (!live) {
-      checkUnlimited(checked);
       live = checked.aggregates[0] ? liveTotals(name, rows, checked) : new Live(name, rows, checked, this.#formOf(checked).local);
       this.#lives.set(id, new WeakRef(live));
       this.#collected.register(live, id);

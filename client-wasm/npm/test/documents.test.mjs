@@ -97,7 +97,7 @@ test('selected fields and aggregates follow offline writes, and count the value 
   await concurrently(here, async () => {
     const changed = totals.until(() => totals.value.count === 2);
     await Promise.all([here.update('b', { votes: add(1) }), here.update('a', { votes: 2 }), changed]);
-    assert.deepEqual(totals.value, { count: 2, sum: { votes: 12 }, min: {}, max: { title: 'B' }, complete: true });
+    assert.deepEqual(totals.value, { count: 2, sum: { votes: 12 }, min: {}, max: { title: 'B' }, complete: true, beyondRange: false });
     assert.deepEqual(rows.value[1], { key: 'b', fields: { votes: 10 }, pending: true });
   }, () => there.update('a', { votes: 3 }));
   await here.until(() => here.conflicts('a'));

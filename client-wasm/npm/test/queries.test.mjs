@@ -61,8 +61,8 @@ test('the shared cases give the same fields and aggregates here, live and at a n
   const limitOf = ({ code, message }) => code === 'limit' && /^limit `(\w+)`/.exec(message)[1];
   for (const [at, { query, result, limit }] of CASES.aggregates.entries()) {
     const [list, expected] = [await stored(`aggregates${at}`, EXACT.aggregates[at].documents), limit ?? { sum: {}, min: {}, max: {}, ...result }];
-    const { complete, error, ...live } = list.live(query).value;
-    assert.deepEqual([complete, error ? limitOf(error) : live], [true, expected]);
+    const { complete, beyondRange, error, ...live } = list.live(query).value;
+    assert.deepEqual([complete, beyondRange, error ? limitOf(error) : live], [true, false, expected]);
     for (const fromNodes of [false, true]) assert.deepEqual(await list.aggregate(query, { fromNodes }).catch(limitOf), expected);
   }
 });
