@@ -23,7 +23,7 @@ test('no request carries the token of another user, and writes wait for their ow
   const login = { user: 'zoë', grants: ['write:app', 'write:core'] };
   const shoal = await start(t, login);
   login.user = 'ben';
-  const calls = [() => versioned(shoal, 'core/a/b').put(1), () => lock(shoal, 'core/a/lock'), () => shoal.keyspaces(), () => shoal.refreshToken()];
+  const calls = [() => versioned(shoal, 'core/a/b').put(1), () => lock(shoal, 'core/a/lock'), () => shoal.collection('app').count(), () => shoal.refreshToken()];
   for (const call of calls) await assert.rejects(call, { code: 'other_user' });
   assert.equal(shoal.status.auth, 'other-user');
 
@@ -82,4 +82,19 @@ test('a removed member loses the copy of a collection, and gets it back with the
   await shoal.refreshToken();
   await team.until(() => team.state === 'live');
   assert.deepEqual([team.error, team.register('plan').value], [null, 'secret']);
+});
+
+test('a collection fails to load while a login is needed, and loads after it', async (t) => {
+  const login = { user: 'ada', grants: ['write:app'] };
+  const shoal = await start(t, login);
+  login.user = 'ben';
+  await assert.rejects(shoal.refreshToken());
+  const list = shoal.collection('app/waiting');
+  await assert.rejects(list.loaded(), { code: 'other_user' });
+  assert.deepEqual([list.state, list.error.code], ['failed', 'other_user']);
+
+  login.user = 'ada';
+  await shoal.refreshToken();
+  await list.until(() => list.state === 'live');
+  assert.equal(list.error, null);
 });
