@@ -98,6 +98,17 @@ class Blocking(unittest.TestCase):
             yield
         self.assertEqual(raised.exception.code, code, raised.exception)
 
+    def test_below_reaches_a_subtree_and_not_its_neighbors(self) -> None:
+        inside = ["site", "site:ada"]
+        for collection in *inside, "site2":
+            self.shoal.put_document(f"docs/{collection}/k", {"n": 1})
+        self.assertEqual([row.collection for row in self.shoal.find("docs/site", below=True)], inside)
+        self.assertEqual(len(self.shoal.collections("docs", below="site")), 2)
+        content = itertools.takewhile(lambda change: change.kind != "caught_up", self.shoal.watch("docs/site", below=True))
+        self.assertEqual({change.entry.collection for change in content}, set(inside))
+        self.assertEqual(next(self.shoal.watch("docs/site", initial=False)).kind, "caught_up")
+        self.assertEqual((self.shoal.clear("docs/site", below=True), self.shoal.count("docs/site2")), (2, 1))
+
     def test_the_examples_of_the_readme_run(self) -> None:
         for example in re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL):
             exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})

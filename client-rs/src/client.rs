@@ -50,7 +50,7 @@ pub use document::{Document, Patch};
 pub use entry::{Entry, Snapshot};
 pub use filter::Filter;
 pub use key::Key;
-pub use keyspace::{Collection, Keyspace};
+pub use keyspace::{Collection, Keyspace, Subtree};
 pub use lock::{Lease, Lock};
 pub use scan::{Aggregates, Count, Page, Row, Rows, Scan, Select, SelectedRow};
 pub use typed::{Counter, Flag, Map, Register, Set};

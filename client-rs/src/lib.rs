@@ -69,8 +69,8 @@ pub use client::signing;
 pub use client::{
     Action, Aggregates, BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count,
     Counter, Current, Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges,
-    PartitionReader, Patch, Register, Row, Rows, Scan, Select, SelectedRow, Set, Snapshot, Transaction, Versioned,
-    Watch, WatchFrom,
+    PartitionReader, Patch, Register, Row, Rows, Scan, Select, SelectedRow, Set, Snapshot, Subtree, Transaction,
+    Versioned, Watch, WatchFrom,
 };
 pub use error::Error;
 #[cfg(feature = "quic")]

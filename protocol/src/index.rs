@@ -47,7 +47,7 @@ pub struct IndexSpec {
     pub collection: Bytes,
     /// 1 to `INDEX_PATHS_MAX` different fields: those that queries test for equality, then the one that they sort by.
     pub paths: Vec<FieldPath>,
-    /// Whether the index serves queries of the whole keyspace, rather than of one collection at a time. `collection`
+    /// Whether the index serves queries of the whole keyspace, rather than of one collection or subtree. `collection`
     /// must then be empty. Under layout `key`, nodes set this themselves.
     pub across: bool,
 }
@@ -183,6 +183,9 @@ pub struct PeerLookup {
     pub reverse: bool,
     /// Most entries, 1..=`LOOKUP_COUNT_MAX`. A page also ends after `LOOKUP_BYTES_MAX`.
     pub entries_max: u32,
+    /// Whether the page also has the collections below `collection`.
+    #[serde(default)]
+    pub below: bool,
 }
 
 /// Consecutive entries of an index.
@@ -251,7 +254,7 @@ pub struct IndexPage {
     /// Whether the range ends with these entries.
     pub finished: bool,
     /// Collection and key of all wild rows, which can match any range. `None` if they exceed `WILD_COUNT_MAX` or
-    /// `LOOKUP_BYTES_MAX`.
+    /// `LOOKUP_BYTES_MAX`, or a subtree exceeds `SUBTREE_COLLECTIONS_MAX`. The page is then of no use.
     pub wild: Option<Vec<(Bytes, Bytes)>>,
 }
 
@@ -270,6 +273,8 @@ pub const INDEXES_COUNT_MAX: usize = 8;
 pub const INDEX_PATHS_MAX: usize = 4;
 /// Most wild rows that a replica names.
 pub const WILD_COUNT_MAX: usize = 1_000;
+/// Most collections of a subtree that a lookup searches in one partition. A subtree of 10,000 has about 40 in each.
+pub const SUBTREE_COLLECTIONS_MAX: usize = 80;
 /// Most entries in a page: as many as a scan reads rows at a time.
 pub const LOOKUP_COUNT_MAX: u32 = 2_000;
 /// Bytes after which the entries of a page end. Its wild rows can have as many.

@@ -22,7 +22,7 @@ pub struct Watch {
     pub place: Place,
     /// The cursor. `None` requests a cursor for the present, which is served at once.
     pub cursor: Option<Bytes>,
-    /// Watch all keys of the keyspace in this partition; `place` then has neither collection nor key.
+    /// Watch all keys of the keyspace in this partition, or the subtree of the collection in `place`, which has no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u16>,
 }
@@ -75,7 +75,7 @@ pub enum WatchRequest {
     },
     /// Like `Changes`, for all keys of a keyspace in one partition.
     PartitionChanges {
-        /// The keyspace, with neither collection nor key.
+        /// The keyspace, without a key. A collection restricts the request to its subtree.
         place: Place,
         /// The index of the partition.
         partition: u16,

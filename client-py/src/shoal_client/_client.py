@@ -77,14 +77,19 @@ class Client(Methods):
         """
         return cast(T, self._run(transact(lambda: Transaction(self._cluster, self._run), function, self._cluster.deadline())))
 
-    def watch(self, address: Address | str, *, position: str | None = None) -> Generator[Change, None, None]:
+    def watch(
+        self, address: Address | str, *, position: str | None = None, below: bool = False, initial: bool = True
+    ) -> Generator[Change, None, None]:
         """Yields the content of a collection or a keyspace, and then every change.
+
+        `below` includes the collections below the named one. With `initial=False`, a new watch skips the content, and begins with
+        `caught_up`. The content still follows `restarted`.
 
         Store `change.position` after the work for a change, and pass it as `position` to continue there; the last changes may come again.
         The watch leaves a node that stops, hangs or is cut off. It raises the reason if no node has served it for `timeout` seconds,
         `keyspace_gone` if the keyspace is dropped, and `limit` if no node has capacity for another watch.
         """
-        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position)
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
         self._run(self._cluster.locate(watch.address, self._cluster.deadline()))
         while True:
             self._follow_fork()
@@ -234,9 +239,11 @@ class AsyncClient(Methods):
         """The same as `Client.transaction`, for an `async def` function."""
         return cast(T, await self._run(transact(lambda: AsyncTransaction(self._cluster, self._run), function, self._cluster.deadline())))
 
-    async def watch(self, address: Address | str, *, position: str | None = None) -> AsyncGenerator[Change, None]:
+    async def watch(
+        self, address: Address | str, *, position: str | None = None, below: bool = False, initial: bool = True
+    ) -> AsyncGenerator[Change, None]:
         """The same as `Client.watch`, for `async for`."""
-        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position)
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
         await self._run(self._cluster.locate(watch.address, self._cluster.deadline()))
         while True:
             self._follow_loop()

@@ -280,10 +280,13 @@ class Methods(Queries):
         return self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline(), lambda listed: each(listed, Keyspace.of))
 
     @method
-    def collections(self, keyspace: str, *, prefix: str | None = None) -> Call[list[CollectionSize]]:
-        """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content."""
+    def collections(self, keyspace: str, *, below: str | None = None, prefix: str | None = None) -> Call[list[CollectionSize]]:
+        """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content.
+
+        `below` restricts the list to that collection and those below it, and needs only the right to read these.
+        """
         path = f"keyspaces/{Address.path_of(Address(keyspace))}/collections"
-        parameters: Json = {"prefix": prefix, "limit": 1000}
+        parameters: Json = {"below": below, "prefix": prefix, "limit": 1000}
 
         def read(page: Json) -> tuple[list[CollectionSize], bool, str | None]:
             return each(page["collections"], CollectionSize.of), page["complete"], page.get("cursor")
@@ -298,14 +301,22 @@ class Methods(Queries):
 
     @method
     def clear(
-        self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False, w: int | None = None, level: Level | None = None
+        self,
+        address: Address | str,
+        *,
+        below: bool = False,
+        prefix: str | None = None,
+        dry_run: bool = False,
+        w: int | None = None,
+        level: Level | None = None,
     ) -> Call[int]:
         """Deletes the keys of a collection or keyspace, or those with a prefix, and returns their number. `dry_run` only counts them.
 
+        `below` includes the collections below the named one.
         After an error some keys may be deleted; call it again to delete the rest. Listing the keys needs a read quorum, whatever `w` is.
         """
         keyspace = Address.path_of(address).split("/")[0]
-        listing = scanning(address, keys=True, level=level, **key_range(prefix, None, None))
+        listing = scanning(address, below, keys=True, level=level, **key_range(prefix, None, None))
         pages = Pages(self._cluster, listing, Entry.of_response, None, None)
         count = 0
         while pages.has_more:

@@ -76,11 +76,12 @@ def key_range(prefix: str | None, from_: str | None, to: str | None) -> Json:
     return bounds
 
 
-def scanning(address: Address | str, **options: Any) -> Callable[[Json], Request]:
+def scanning(address: Address | str, below: bool, **options: Any) -> Callable[[Json], Request]:
     """Returns the function that makes the requests of a scan."""
-    return lambda paging: Request("GET", f"data/{Address.path_of(address)}/", {**options, **paging})
+    return lambda paging: Request("GET", f"data/{Address.path_of(address)}/", {"below": below or None, **options, **paging})
 
 
-def querying(address: Address | str, level: object = None, **options: Any) -> Callable[[Json], Request]:
+def querying(address: Address | str, below: bool, level: object = None, **options: Any) -> Callable[[Json], Request]:
     """Returns the function that makes the requests of a query."""
-    return lambda paging: Request("POST", f"query/{Address.path_of(address)}", {"level": level}, body=encode_json({**options, **paging}))
+    parameters = {"below": below or None, "level": level}
+    return lambda paging: Request("POST", f"query/{Address.path_of(address)}", parameters, body=encode_json({**options, **paging}))

@@ -30,6 +30,7 @@ class Queries:
         self,
         address: Address | str,
         *,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -41,8 +42,9 @@ class Queries:
         """Yields up to `limit` entries, ordered by the bytes of their collections and keys.
 
         Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the `cursor` of a page, they follow that page.
+        `below` includes the collections below the named one: `site:1:ada` for `site:1` (docs/subtrees.md).
         """
-        request = scanning(address, level=level, reverse=reverse, **key_range(prefix, from_, to))
+        request = scanning(address, below, level=level, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Entry.of_response, limit, cursor)
 
     @method
@@ -50,6 +52,7 @@ class Queries:
         self,
         address: Address | str,
         *,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -59,7 +62,7 @@ class Queries:
         level: Level | None = None,
     ) -> Call[Page[Entry]]:
         """Returns the entries of `scan` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
-        request = scanning(address, level=level, reverse=reverse, **key_range(prefix, from_, to))
+        request = scanning(address, below, level=level, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Entry.of_response, limit, cursor).fill()
 
     @generator
@@ -69,6 +72,7 @@ class Queries:
         *,
         where: Json | None = None,
         order: str | None = None,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -88,7 +92,7 @@ class Queries:
 
         Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many rows to sort.
         """
-        request = querying(address, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        request = querying(address, below, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Document.of, limit, cursor)
 
     @method
@@ -98,6 +102,7 @@ class Queries:
         *,
         where: Json | None = None,
         order: str | None = None,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -107,7 +112,7 @@ class Queries:
         level: Level | None = None,
     ) -> Call[Page[Document]]:
         """Returns the rows of `find` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
-        request = querying(address, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        request = querying(address, below, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Document.of, limit, cursor).fill()
 
     @generator
@@ -118,6 +123,7 @@ class Queries:
         *,
         where: Json | None = None,
         order: str | None = None,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -128,7 +134,7 @@ class Queries:
     ) -> Pages[Projection]:
         """Yields only some fields of the rows of `find`. `fields` is a path or up to 32, such as `["title", "customer.city"]`."""
         keys = key_range(prefix, from_, to)
-        request = querying(address, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
+        request = querying(address, below, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
         return Pages(self._cluster, request, Projection.of, limit, cursor)
 
     @method
@@ -139,6 +145,7 @@ class Queries:
         *,
         where: Json | None = None,
         order: str | None = None,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -149,7 +156,7 @@ class Queries:
     ) -> Call[Page[Projection]]:
         """Returns the rows of `select` with a cursor, as `find_page` does."""
         keys = key_range(prefix, from_, to)
-        request = querying(address, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
+        request = querying(address, below, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
         return Pages(self._cluster, request, Projection.of, limit, cursor).fill()
 
     @method
@@ -158,13 +165,14 @@ class Queries:
         address: Address | str,
         *,
         where: Json | None = None,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
         level: Level | None = None,
     ) -> Call[int]:
         """Returns the number of rows that `find` would yield. The nodes read them, so its time grows with their number."""
-        return (yield from self._aggregate(address, level=level, where=where, **key_range(prefix, from_, to))).count
+        return (yield from self._aggregate(address, below, level=level, where=where, **key_range(prefix, from_, to))).count
 
     @method
     def aggregate(
@@ -175,6 +183,7 @@ class Queries:
         min: str | Sequence[str] | None = None,
         max: str | Sequence[str] | None = None,
         where: Json | None = None,
+        below: bool = False,
         prefix: str | None = None,
         from_: str | None = None,
         to: str | None = None,
@@ -185,7 +194,7 @@ class Queries:
         Each element of an array counts, and of concurrent values only the one that is shown. Raises `limit` if a sum has over 400 digits
         on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
         """
-        return self._aggregate(address, level=level, sum=sum, min=min, max=max, where=where, **key_range(prefix, from_, to))
+        return self._aggregate(address, below, level=level, sum=sum, min=min, max=max, where=where, **key_range(prefix, from_, to))
 
     @method
     def create_index(
@@ -194,7 +203,7 @@ class Queries:
         """Creates an index of one to four fields, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
 
         `["state", "placed"]` is for queries that name one `state`, and sort or filter by `placed`.
-        The index serves queries of each collection at or below `address`, or with `across` those of the whole keyspace. The default
+        The index serves queries of each collection or subtree at or below `address`, or with `across` those of the whole keyspace. The default
         `name` is made from the collection and the paths. With `wait` the call returns when the index is built, however long that takes.
         """
         paths = [paths] if isinstance(paths, str) else paths
@@ -226,8 +235,8 @@ class Queries:
         request = Request("DELETE", _indexes(keyspace, name), repeat="counts_again")
         yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
 
-    def _aggregate(self, address: Address | str, **options: object) -> Call[Aggregates]:
-        request = querying(address, count=True, **{name: value for name, value in options.items() if value is not None})
+    def _aggregate(self, address: Address | str, below: bool, **options: object) -> Call[Aggregates]:
+        request = querying(address, below, count=True, **{name: value for name, value in options.items() if value is not None})
         paging: Json = {}
         total = Aggregates(0, {}, {}, {})
         while paging.get("cursor", True):

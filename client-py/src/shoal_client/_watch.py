@@ -19,10 +19,11 @@ PROVEN_SECONDS = 40
 class Watch:
     """Reads server-sent events, and continues after the last one at any node."""
 
-    def __init__(self, cluster: Cluster, path: str, position: str | None) -> None:
+    def __init__(self, cluster: Cluster, path: str, position: str | None, below: bool, initial: bool) -> None:
         if position is not None and not (isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())):
             raise ShoalError("config", "invalid position: it must be the `position` of a change")
         self.cluster, self.path, self.node = cluster, path, cluster.node
+        self.parameters = {"below": below or None, "initial": None if initial else False}
         self.address = path.removeprefix("data/")
         #: The nodes whose streams have failed since one has worked.
         self.failed: list[int] = []
@@ -42,7 +43,7 @@ class Watch:
         self.opened_at = self.reported = None
         self.has_delivered = False
         headers = {"Accept": "text/event-stream", "Last-Event-ID": self.position}
-        request = self.cluster.prepare(Request("GET", self.path, headers=headers), self.node, self.cluster.timeout)
+        request = self.cluster.prepare(Request("GET", self.path, self.parameters, headers=headers), self.node, self.cluster.timeout)
         request.extensions["timeout"]["read"] = SILENCE_SECONDS
         return request
 

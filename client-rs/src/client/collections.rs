@@ -1,11 +1,13 @@
 //! Lists the collections of a keyspace. `listing` decides what to ask; this module sends the scans.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use shoal_protocol::client::{Cursor, KeyspaceLayout};
+use shoal_protocol::client::{Cursor, KeyspaceLayout, ScanScope};
 use shoal_protocol::id::PARTITIONS_COUNT;
 
-use super::Keyspace;
+use super::{Keyspace, Scan, Subtree};
 use crate::error::Error;
 use crate::listing::{CollectionListing, CollectionSize, LISTING_PAGE_ROWS};
 
@@ -18,6 +20,16 @@ pub struct CollectionList {
     pub complete: bool,
 }
 
+impl Subtree {
+    /// Lists the collections of the subtree whose whole names begin with `prefix`, with their sizes. This reads all of their content.
+    ///
+    /// # Errors
+    /// `forbidden`: the token may not read the root. For others see docs/errors.md.
+    pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
+        self.root().keyspace().collections_below(Some(self.root().name().clone()), prefix.into()).await
+    }
+}
+
 impl Keyspace {
     /// Lists the collections whose names begin with `prefix`, with their sizes. This reads all of their content.
     ///
@@ -26,8 +38,12 @@ impl Keyspace {
     /// docs/errors.md.
     pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
         self.expect_layout(KeyspaceLayout::Collection)?;
-        let prefix = prefix.into();
-        let lists = stream::iter(0..PARTITIONS_COUNT).map(|index| self.collections_in(index, prefix.clone()));
+        self.collections_below(None, prefix.into()).await
+    }
+
+    async fn collections_below(&self, root: Option<Bytes>, prefix: Bytes) -> Result<CollectionList, Error> {
+        let lists =
+            stream::iter(0..PARTITIONS_COUNT).map(|index| self.collections_in(index, root.clone(), prefix.clone()));
         let lists: Vec<_> = lists.buffer_unordered(PARTITIONS_IN_FLIGHT).try_collect().await?;
 
         let complete = lists.iter().all(|list| list.complete);
@@ -36,11 +52,19 @@ impl Keyspace {
         Ok(CollectionList { collections, complete })
     }
 
-    async fn collections_in(&self, partition: u16, prefix: Bytes) -> Result<CollectionList, Error> {
+    async fn collections_in(
+        &self,
+        partition: u16,
+        root: Option<Bytes>,
+        prefix: Bytes,
+    ) -> Result<CollectionList, Error> {
+        let ((client, info), scope) = (self.parts(), ScanScope::in_partition(root, partition));
         let mut listing = CollectionListing::from_partition(partition, prefix);
         let mut list = CollectionList { collections: Vec::new(), complete: true };
         while let Some((_, cursor)) = listing.next_scan().filter(|(next, _)| *next == partition) {
-            let scan = self.scan_partition(partition).page_rows(LISTING_PAGE_ROWS).cursor(Cursor(cursor));
+            let scan = Scan::new(client.clone(), Arc::clone(info), scope.clone())
+                .page_rows(LISTING_PAGE_ROWS)
+                .cursor(Cursor(cursor));
             let page = scan.fetch_page(false).await?;
             list.complete &= page.complete;
             list.collections.extend(listing.on_response(page, usize::MAX));

@@ -1,4 +1,4 @@
-//! Keyspaces and collections.
+//! Keyspaces, collections and subtrees.
 
 use std::sync::Arc;
 
@@ -118,5 +118,32 @@ impl Collection {
     pub fn scan(&self) -> Scan {
         let Keyspace { client, info } = &self.keyspace;
         Scan::new(client.clone(), Arc::clone(info), ScanScope::Collection(self.name.clone()))
+    }
+
+    /// Returns this collection together with all collections below it.
+    #[must_use]
+    pub fn below(&self) -> Subtree {
+        Subtree { root: self.clone() }
+    }
+}
+
+/// What a grant to read a collection covers: `site:1` has itself, `site:1:ada` and `site:1/old`, but not `site:10`.
+#[derive(Clone, Debug)]
+pub struct Subtree {
+    root: Collection,
+}
+
+impl Subtree {
+    /// Returns the collection at the top.
+    #[must_use]
+    pub const fn root(&self) -> &Collection {
+        &self.root
+    }
+
+    /// Scans the subtree in the order of collections and keys. Each page asks all partitions.
+    #[must_use]
+    pub fn scan(&self) -> Scan {
+        let Keyspace { client, info } = &self.root.keyspace;
+        Scan::new(client.clone(), Arc::clone(info), ScanScope::Subtree(self.root.name.clone()))
     }
 }

@@ -152,7 +152,7 @@ pub struct Count {
 
 impl Scan {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, scope: ScanScope) -> Self {
-        let page_rows = if scope == ScanScope::Keyspace { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
+        let page_rows = if scope.spans_partitions() { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
         let level = client.engine.settings.level_in(&info);
         let request = client::Scan { level, ..client::Scan::new(info.id, scope, page_rows) };
         Self {
@@ -399,8 +399,8 @@ impl Scan {
             ScanScope::Collection(collection) => {
                 Some(Place { keyspace: self.info.id, collection, key: Bytes::new() }.partition(class))
             }
-            ScanScope::Partition(index) => Some(Partition { class, index }),
-            ScanScope::Keyspace => None,
+            ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => Some(Partition { class, index }),
+            ScanScope::Keyspace | ScanScope::Subtree(_) => None,
         };
 
         engine.refresh_routes(class);

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::engine::Call;
 use super::operate::{decode, version_in};
 use super::scan::Row;
-use super::{Client, Collection, Key, Keyspace};
+use super::{Client, Collection, Key, Keyspace, Subtree};
 use crate::error::Error;
 use crate::retry::{Repeat, backoff};
 use crate::transport::locked;
@@ -30,7 +30,7 @@ use crate::watching::WatchEvent;
 use crate::watching::position::WatchPosition;
 use crate::watching::watcher::{PartRequest, WatchFrom, WatchSender, Watcher};
 
-/// A stream of changes of a key, a collection or a keyspace. It may skip or repeat states, but never misses the last one.
+/// A stream of changes of a key, a collection, a subtree or a keyspace. It may skip or repeat states, but never misses the last one.
 ///
 /// While no node can serve the watch, it yields the reason (such as `unavailable` or `connect`) once in each period of the
 /// client's deadline, and goes on if it is read further. It ends after any other error, such as `keyspace_gone` or `limit`.
@@ -62,7 +62,7 @@ impl Keyspace {
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.parts();
         let place = Place { keyspace: info.id, collection: Bytes::new(), key: Bytes::new() };
-        Watch::begin(client.clone(), Arc::clone(info), place, from).await
+        Watch::begin(client.clone(), Arc::clone(info), place, true, from).await
     }
 }
 
@@ -75,7 +75,19 @@ impl Collection {
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.keyspace().parts();
         let place = Place { keyspace: info.id, collection: self.name().clone(), key: Bytes::new() };
-        Watch::begin(client.clone(), Arc::clone(info), place, from).await
+        Watch::begin(client.clone(), Arc::clone(info), place, false, from).await
+    }
+}
+
+impl Subtree {
+    /// Watches all keys of the subtree, also in collections that are created later. Order and cost are those of [`Keyspace::watch`].
+    ///
+    /// # Errors
+    /// As for [`Collection::watch`].
+    pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
+        let (client, info) = self.root().keyspace().parts();
+        let place = Place { keyspace: info.id, collection: self.root().name().clone(), key: Bytes::new() };
+        Watch::begin(client.clone(), Arc::clone(info), place, true, from).await
     }
 }
 
@@ -85,17 +97,23 @@ impl Key {
     /// # Errors
     /// As for [`Collection::watch`].
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
-        Watch::begin(self.client.clone(), Arc::clone(&self.info), self.place.clone(), from).await
+        Watch::begin(self.client.clone(), Arc::clone(&self.info), self.place.clone(), false, from).await
     }
 }
 
 impl Watch {
     /// Fetches the start position before returning. So the stream has all changes from then on, even if it is
     /// read later.
-    async fn begin(client: Client, info: Arc<KeyspaceInfo>, place: Place, from: WatchFrom) -> Result<Self, Error> {
+    async fn begin(
+        client: Client,
+        info: Arc<KeyspaceInfo>,
+        place: Place,
+        below: bool,
+        from: WatchFrom,
+    ) -> Result<Self, Error> {
         let partition = place.partition(info.spec.class);
         let sender = NativeSender { client: client.clone(), info: Arc::clone(&info), partition };
-        let mut watcher = Watcher::new(sender, info.name.clone(), place, from)?;
+        let mut watcher = Watcher::new(sender, info.name.clone(), place, below, from)?;
         watcher.begin().await?;
         Ok(Self { client, info, before: watcher.position().clone(), watcher, ready: VecDeque::new(), has_ended: false })
     }

@@ -1,7 +1,7 @@
 //! The position of a watch, which all clients write as the same text.
 //!
 //! Shape: a watch consists of *parts*, each at a stage of `Watching`: one for a key or a collection, and one for each partition
-//! of a keyspace. The text is MessagePack in base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
+//! of a subtree or a keyspace. The text is MessagePack in base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
 
 use std::fmt;
 use std::io::Read;
@@ -21,7 +21,7 @@ use crate::error::Error;
 
 /// The position of a watch, from which any client can continue it at any node.
 ///
-/// `to_string` and `parse` convert it to and from one word that is safe in URLs. That of a keyspace is some kilobytes long.
+/// `to_string` and `parse` convert it to and from one word that is safe in URLs. That of a subtree or a keyspace is some kilobytes long.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchPosition {
     name: KeyspaceName,
@@ -33,8 +33,8 @@ pub struct WatchPosition {
 
 impl WatchPosition {
     /// Returns the position before the first request. With `wants_rows`, the watch reports the current content first.
-    pub(super) fn new(name: KeyspaceName, place: Place, wants_rows: bool) -> Self {
-        let parts_count = if place.collection.is_empty() && place.key.is_empty() { PARTITIONS_COUNT } else { 1 };
+    pub(super) fn new(name: KeyspaceName, place: Place, below: bool, wants_rows: bool) -> Self {
+        let parts_count = if below { PARTITIONS_COUNT } else { 1 };
         Self { name, place, stages: vec![Stage::Beginning { wants_rows }; parts_count.into()] }
     }
 
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_text_holds_its_position_and_one_that_is_cut_or_swells_is_refused() {
         let place = Place { keyspace: KeyspaceId(7), collection: "".into(), key: "".into() };
-        let position = WatchPosition::new(KeyspaceName::new("app").unwrap(), place, true);
+        let position = WatchPosition::new(KeyspaceName::new("app").unwrap(), place, true, true);
         let text = position.to_string();
         assert_eq!(text.parse().ok(), Some(position));
         assert!(text[..text.len() / 8 * 4 + 2].parse::<WatchPosition>().is_err());

@@ -1,4 +1,4 @@
-//! Runs a watch of a key, a collection or a keyspace, for the native client and for HTTP. A `WatchSender` performs the requests.
+//! Runs a watch of a key, a collection, a subtree or a keyspace, for the native client and for HTTP. A `WatchSender` performs the requests.
 //!
 //! Shape: each part of the position has at most one request in flight. First all parts take their cursors. Then `LISTING_MAX` at a
 //! time list their content, and follow their changes afterwards; `CaughtUp` comes after the last listing. Parts that are not
@@ -76,7 +76,7 @@ pub trait WatchSender {
 /// The next request of one part.
 #[derive(Debug)]
 pub struct PartRequest {
-    /// The partition, if a whole keyspace is watched.
+    /// The partition, if a subtree or a keyspace is watched.
     pub partition: Option<u16>,
     /// The request.
     pub request: DataRequest,
@@ -100,13 +100,13 @@ struct FailedRequests {
 }
 
 impl<S: WatchSender> Watcher<S> {
-    /// Watches `place` in the keyspace `name`; the whole keyspace if the place has neither collection nor key.
+    /// Watches `place` in the keyspace `name`. With `below`, that is the subtree of its collection, or without one the whole keyspace.
     ///
     /// # Errors
     /// `config`: the position belongs to another watch.
-    pub fn new(sender: S, name: KeyspaceName, place: Place, from: WatchFrom) -> Result<Self, Error> {
+    pub fn new(sender: S, name: KeyspaceName, place: Place, below: bool, from: WatchFrom) -> Result<Self, Error> {
         let keyspace = place.keyspace;
-        let (mut position, mut must_restart) = (WatchPosition::new(name, place, from != WatchFrom::Now), false);
+        let (mut position, mut must_restart) = (WatchPosition::new(name, place, below, from != WatchFrom::Now), false);
         if let WatchFrom::Position(stored) = from {
             if !stored.has_address_of(&position) {
                 return Err(Error::Config {
@@ -175,7 +175,8 @@ impl<S: WatchSender> Watcher<S> {
         if let DataRequest::Watch(watch) = &mut request {
             watch.partition = partition;
         } else if let (DataRequest::Scan(scan), Some(index)) = (&mut request, partition) {
-            scan.scope = ScanScope::Partition(index);
+            let root = Some(watching.place.collection.clone()).filter(|root| !root.is_empty());
+            scan.scope = ScanScope::in_partition(root, index);
         }
         let failures_count = self.failing.get(&part).map_or(0, |failed| failed.count);
         let result = self.sender.send(PartRequest { partition, request, wait, failures_count });
@@ -307,7 +308,7 @@ mod tests {
 
     fn watcher(from: WatchFrom, responses: Vec<ClientResponse>) -> Watcher<Scripted> {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-        Watcher::new(Scripted(responses.into()), KeyspaceName::new("app").unwrap(), place, from).unwrap()
+        Watcher::new(Scripted(responses.into()), KeyspaceName::new("app").unwrap(), place, true, from).unwrap()
     }
 
     /// Returns the events of at most `polls_max` responses.

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use futures_util::StreamExt;
 use indicatif::HumanBytes;
-use shoal_client::{Keyspace, KeyspaceLayout, Scan, View};
+use shoal_client::{CollectionList, KeyspaceLayout, Scan, View};
 use shoal_protocol::address::{KeyspaceName, decode_part, encode_part};
 use shoal_server::json::record::{self, CollectionDocument};
 
-use super::rows::complete;
+use super::rows::{complete, lacks_root};
 use crate::cluster::keyspace;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
@@ -20,6 +20,9 @@ pub(crate) struct Args {
     /// KEYSPACE/COLLECTION: the keys of the collection.
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
     scope: Option<ListedScope>,
+    /// List the collection and those below it with their sizes, instead of its keys.
+    #[arg(long, requires = "scope")]
+    below: bool,
     /// Only collections or keys with this prefix (percent-encoded).
     #[arg(long, requires = "scope")]
     prefix: Option<String>,
@@ -36,14 +39,17 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let keyspace = connect.open().await?.keyspace(scope.keyspace.as_str()).await?;
     let prefix = decode_part(&args.prefix.unwrap_or_default());
     match (scope.collection, keyspace.info().spec.layout) {
+        (Some(root), _) if args.below => {
+            collections(&keyspace.collection(root)?.below().collections(prefix).await?, out)
+        }
+        (None, _) if args.below => Err(lacks_root()),
         (Some(collection), _) => keys(keyspace.collection(collection)?.scan().prefix(prefix), out).await,
         (None, KeyspaceLayout::Key) => keys(keyspace.scan().prefix(prefix), out).await,
-        (None, KeyspaceLayout::Collection) => collections(&keyspace, prefix, out).await,
+        (None, KeyspaceLayout::Collection) => collections(&keyspace.collections(prefix).await?, out),
     }
 }
 
-async fn collections(keyspace: &Keyspace, prefix: Vec<u8>, out: &mut Output) -> Result<(), Failure> {
-    let list = keyspace.collections(prefix).await?;
+fn collections(list: &CollectionList, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         list.collections.iter().try_for_each(|size| out.document(&CollectionDocument::from(size)))?;
     } else if list.collections.is_empty() {

@@ -76,6 +76,9 @@ pub(crate) struct RowsArgs {
     /// KEYSPACE/COLLECTION or KEYSPACE
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
     scope: ScanAddress,
+    /// Include the collections below this one, such as site:1:ada for site:1.
+    #[arg(long)]
+    below: bool,
     /// Only keys with this prefix (percent-encoded).
     #[arg(long)]
     prefix: Option<String>,
@@ -205,7 +208,7 @@ impl ScanArgs {
 
     /// Returns the address of a row within the scope.
     fn name(&self, collection: &[u8], key: &[u8]) -> String {
-        if self.rows.scope.collection.is_some() || collection.is_empty() {
+        if (self.rows.scope.collection.is_some() && !self.rows.below) || collection.is_empty() {
             return encode_part(key);
         }
         format!("{}/{}", encode_part(collection), encode_part(key))
@@ -236,7 +239,9 @@ impl RowsArgs {
     pub(crate) async fn scan(&self, client: &Client) -> Result<(Scan, bool), Failure> {
         let keyspace = client.keyspace(&self.scope.keyspace).await?;
         let mut scan = match &self.scope.collection {
+            Some(root) if self.below => keyspace.collection(root.clone())?.below().scan(),
             Some(collection) => keyspace.collection(collection.clone())?.scan(),
+            None if self.below => return Err(lacks_root()),
             None => keyspace.scan(),
         };
         scan = self.prefix.iter().fold(scan, |scan, key| scan.prefix(decode_part(key)));
@@ -245,6 +250,10 @@ impl RowsArgs {
         let is_weak = is_weak(self.r, keyspace.info().spec.class);
         Ok((self.r.map_or(scan.clone(), |r| scan.r(r)), is_weak))
     }
+}
+
+pub(super) fn lacks_root() -> Failure {
+    Failure::usage("--below needs KEYSPACE/COLLECTION")
 }
 
 fn print_records(row: &Row, view: &View, out: &mut Output) -> Result<(), Failure> {

@@ -21,6 +21,7 @@ use shoal_server::os::private_files;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout_at};
 
+use super::rows::lacks_root;
 use crate::cluster::keyspace;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
@@ -37,6 +38,9 @@ pub(crate) struct Args {
     /// KEYSPACE, KEYSPACE/COLLECTION, KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
     #[arg(value_name = "KEYSPACE[/COLLECTION][/KEY]", value_parser = scope)]
     scope: WatchAddress,
+    /// Include the collections below this one, such as site:1:ada for site:1.
+    #[arg(long)]
+    below: bool,
     /// Start with the next change, or with the current content.
     #[arg(long, value_enum, default_value = "now")]
     from: Begin,
@@ -119,7 +123,7 @@ impl Args {
         while let Ok(Some(event)) = timeout_at(until, changes.next()).await {
             match event {
                 Ok(event) => {
-                    let more = lines_of(&event, self.scope.first.is_none(), is_json || is_batched)?;
+                    let more = lines_of(&event, self.below || self.scope.first.is_none(), is_json || is_batched)?;
                     bytes += more.iter().map(String::len).sum::<usize>();
                     lines.extend(more);
                 }
@@ -178,6 +182,10 @@ impl Args {
             Begin::Current => WatchFrom::Current,
         });
         let keyspace = client.keyspace(keyspace).await?;
+        if self.below {
+            let root = first.clone().filter(|_| key.is_none()).ok_or_else(lacks_root)?;
+            return Ok(keyspace.collection(root)?.below().watch(from).await?);
+        }
         let Some(first) = first else { return Ok(keyspace.watch(from).await?) };
         Ok(match (keyspace.info().spec.layout, key) {
             (KeyspaceLayout::Key, None) => keyspace.key(first.clone())?.watch(from).await?,

@@ -86,6 +86,7 @@ impl HintGroup {
             from: None,
             to: None,
             summarize: None,
+            subtree: None,
         }
     }
 }
@@ -121,6 +122,7 @@ pub(crate) fn all_hints() -> RowRange {
         from: Bound::Included(Bytes::from_static(&[HINT])),
         to: Bound::Unbounded,
         key_prefix: Bytes::new(),
+        subtree: None,
     }
 }
 

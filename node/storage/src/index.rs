@@ -9,6 +9,7 @@
 pub(crate) mod entry;
 pub(crate) mod first;
 pub(crate) mod postings;
+mod skip_scan;
 mod whole_rows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,8 @@ use shoal_protocol::time::Instant;
 
 use self::entry::{EntryRange, Section};
 use self::first::FirstEntries;
-use self::postings::search_set;
+use self::postings::{EntrySet, search_set};
+use self::skip_scan::SkipScan;
 use self::whole_rows::WholeRows;
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
@@ -50,6 +52,9 @@ pub struct LookupRequest {
     pub(crate) across: bool,
     /// Whether some rows are wild only until they are read, or until the index is merged.
     is_unsettled: bool,
+    /// See `Section::wild_range`.
+    lists_sums: bool,
+    skip_scan: Option<SkipScan>,
     /// The requested ranges in that section, and that of the wild rows. Both come with the entries found so far.
     pub(crate) searches: [(Vec<EntryRange>, FirstEntries); 2],
     /// The last delta that has changed the postings of the partitions.
@@ -62,6 +67,19 @@ impl LookupRequest {
         self.section.partition = partition;
         for range in self.searches.iter_mut().flat_map(|(ranges, _)| ranges) {
             range.move_to(partition);
+        }
+    }
+
+    /// Searches all partitions of a set of entries.
+    fn search_memory(&mut self, entries: &EntrySet) {
+        for partition in self.partitions.clone() {
+            self.move_to(partition);
+            self.find_collections_in(entries);
+            for (ranges, page) in &mut self.searches {
+                for range in ranges.iter() {
+                    search_set(entries, range, page);
+                }
+            }
         }
     }
 
@@ -193,32 +211,37 @@ impl Store {
         let own = (!across).then_some(&lookup.collection[..]);
         let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
         let early_sums = self.lookups.whole.early_sums(keyspace, index);
-        let mut wild = FirstEntries::new(WILD_COUNT_MAX, false);
-        if let Some(marks) = early_sums {
-            for partition in lookup.each_partition() {
-                search_set(marks, &Section { partition, ..section }.wild_range(own, false), &mut wild);
-            }
-        }
+        let lists_sums = is_merged || early_sums.is_some();
         let searches = [
             (ranges, FirstEntries::new(lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize, lookup.reverse)),
-            (vec![section.wild_range(own, is_merged || early_sums.is_some())], wild),
+            (vec![section.wild_range(own, false)], FirstEntries::new(WILD_COUNT_MAX, false)),
         ];
+        let skip_scan = (lookup.below && !across)
+            .then(|| SkipScan { root: lookup.collection.clone(), ranges: lookup.ranges.clone() });
         self.lookups.count += 1;
-        let (id, partitions) = (LookupId(self.lookups.count), lookup.each_partition().collect());
-        let mut request =
-            LookupRequest { id, partitions, section, across, is_unsettled, searches, lsn: Lsn::default() };
+        let (id, partitions, lsn) = (LookupId(self.lookups.count), lookup.each_partition().collect(), Lsn::default());
+        let mut request = LookupRequest {
+            id,
+            partitions,
+            section,
+            across,
+            is_unsettled,
+            lists_sums: false,
+            skip_scan,
+            searches,
+            lsn,
+        };
+
+        // Rows with early additions are wild, also if the index lists later ones.
+        if let Some(marks) = early_sums {
+            request.search_memory(marks);
+        }
+        (request.lists_sums, request.searches[1].0) = (lists_sums, vec![section.wild_range(own, lists_sums)]);
 
         // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
         let postings = &self.memtables.postings;
-        for partition in lookup.each_partition() {
-            request.move_to(partition);
-            request.lsn = request.lsn.max(postings.last(partition));
-            for (ranges, page) in &mut request.searches {
-                for range in ranges.iter() {
-                    postings.search(range, page);
-                }
-            }
-        }
+        request.search_memory(postings.entries());
+        request.lsn = lookup.each_partition().map(|partition| postings.last(partition)).max().unwrap_or_default();
         out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
         Ok(id)
     }

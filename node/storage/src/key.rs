@@ -10,6 +10,7 @@ use std::fmt;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use shoal_protocol::access::{SEPARATORS, is_separator};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::peer::PeerScan;
@@ -83,6 +84,19 @@ impl RowKey {
         [&self.0[..HEAD_BYTES], &self.0[..self.0.len() - key_bytes], &self.0]
     }
 
+    /// Returns `scopes`, and the `subtree_scope` of the key's collection and of each one above it.
+    pub(crate) fn all_scopes(&self) -> impl Iterator<Item = &[u8]> {
+        let scopes = self.scopes();
+        let end = scopes[1].len() - CLOSING.len();
+        let ends = (HEAD_BYTES + 1..=end).filter(move |at| *at == end || is_separator(self.0[*at]));
+        scopes.into_iter().chain(ends.map(move |at| &self.0[..at]))
+    }
+
+    /// Returns whether `scope` is one of `all_scopes`.
+    pub(crate) fn is_in(&self, scope: &[u8]) -> bool {
+        self.0.starts_with(scope) && self.all_scopes().any(|own| own.len() == scope.len())
+    }
+
     /// Returns the memory of a copy, in addition to its own size.
     pub(crate) fn heap_bytes(&self) -> usize {
         if self.0.len() > INLINE_BYTES { self.0.len() } else { 0 }
@@ -115,17 +129,22 @@ pub struct RowRange {
     pub to: Bound<Bytes>,
     /// Only keys with this prefix. If the scan is within one collection, the bounds already ensure that.
     pub key_prefix: Bytes,
+    /// Only the rows of this `subtree_scope`. Other collections lie between its `parts`.
+    pub subtree: Option<Bytes>,
 }
 
 impl RowRange {
     /// Returns the rows that `scan` asks for. Empty if its `after` is beyond the end.
     #[must_use]
     pub fn of(scan: &PeerScan) -> Self {
-        let mut prefix = SmallVec::with_capacity(HEAD_BYTES);
+        let mut prefix = SmallVec::<[u8; INLINE_BYTES]>::with_capacity(HEAD_BYTES);
         push_head(&mut prefix, scan.partition, scan.keyspace);
+        let subtree = scan.subtree.as_ref().map(|root| Bytes::from(subtree_scope(&prefix, root)));
         if let Some(collection) = &scan.collection {
             push_escaped(&mut prefix, collection);
             prefix.extend_from_slice(&scan.prefix);
+        } else if let Some(scope) = &subtree {
+            prefix = SmallVec::from_slice(scope);
         }
         let row = |collection: &Bytes, key: &Bytes| {
             let place = Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
@@ -146,7 +165,32 @@ impl RowRange {
                 .map(Bytes::from),
             to: end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.into())),
             key_prefix: scan.prefix.clone(),
+            subtree,
         }
+    }
+
+    /// Returns the contiguous parts of the range in ascending order. None of them `is_empty`.
+    pub(crate) fn parts(&self) -> Vec<Self> {
+        let mut parts = match &self.subtree {
+            Some(scope) => subtree_prefixes(scope).map(|prefix| self.with_prefix(prefix)).to_vec(),
+            None => vec![self.clone()],
+        };
+        parts.retain(|part| !part.is_empty());
+        parts
+    }
+
+    /// Narrows the bounds to the row keys that begin with `prefix`.
+    fn with_prefix(&self, prefix: Vec<u8>) -> Self {
+        let mut part = Self { subtree: None, ..self.clone() };
+        if let Some(end) = successor(prefix.clone())
+            && !matches!(&self.to, Bound::Included(to) | Bound::Excluded(to) if to[..] < end[..])
+        {
+            part.to = Bound::Excluded(end.into());
+        }
+        if !matches!(&self.from, Bound::Included(from) | Bound::Excluded(from) if from[..] >= prefix[..]) {
+            part.from = Bound::Included(prefix.into());
+        }
+        part
     }
 
     /// Returns whether no key can be between the bounds. Ordered maps panic on such bounds.
@@ -241,7 +285,20 @@ pub(crate) fn push_escaped(bytes: &mut impl Extend<u8>, part: &[u8]) {
             bytes.extend([0xff]);
         }
     }
-    bytes.extend([0, 0]);
+    bytes.extend(CLOSING);
+}
+
+/// Returns the bytes that name a collection and those below it: `head`, and the name without `CLOSING`.
+pub(crate) fn subtree_scope(head: &[u8], root: &[u8]) -> Vec<u8> {
+    let mut scope = head.to_vec();
+    push_escaped(&mut scope, root);
+    scope.truncate(scope.len() - CLOSING.len());
+    scope
+}
+
+/// Returns the prefixes of all keys in a `subtree_scope`, in ascending order.
+pub(crate) fn subtree_prefixes(scope: &[u8]) -> [Vec<u8>; 3] {
+    [&CLOSING[..], &SEPARATORS[..1], &SEPARATORS[1..]].map(|tail| [scope, tail].concat())
 }
 
 /// Splits a key into collection and key.
@@ -286,6 +343,8 @@ pub(crate) fn successor(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     None
 }
 
+/// Ends an escaped part of a key.
+const CLOSING: [u8; 2] = [0, 0];
 /// Length of a partition at the beginning of a key.
 pub(crate) const PARTITION_BYTES: usize = 5;
 const HEAD_BYTES: usize = PARTITION_BYTES + 8;
@@ -295,6 +354,7 @@ const INLINE_BYTES: usize = 40;
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use shoal_protocol::access::is_within;
 
     use super::*;
 
@@ -309,6 +369,38 @@ mod tests {
             let place = Place { keyspace: KeyspaceId(keyspace), collection: collection.into(), key: Bytes::from(key) };
             (partition(index), place)
         })
+    }
+
+    #[test]
+    fn scans_and_watches_of_a_subtree_have_what_a_grant_covers() {
+        let names =
+            ["b", "c", "c\0", "c\0:a", "c-", "c/", "c/a", "c2", "c2:a", "c:", "c:a", "c:a:b", "c:ab", "c;", "d"];
+        let (partition, keyspace) = (partition(0), KeyspaceId(1));
+        let pairs = names.into_iter().flat_map(|root| names.map(|after| (root, after)));
+        for ((root, after), reverse) in pairs.flat_map(|pair| [(pair, false), (pair, true)]) {
+            let range = RowRange::of(&PeerScan {
+                partition,
+                keyspace,
+                collection: None,
+                prefix: Bytes::new(),
+                after: Some((after.into(), ":k".into())),
+                reverse,
+                keys_only: false,
+                rows_max: 1,
+                bytes_max: 1,
+                from: None,
+                to: None,
+                summarize: None,
+                subtree: Some(root.into()),
+            });
+            for name in names {
+                let key = RowKey::new(partition, &Place { keyspace, collection: name.into(), key: ":k".into() });
+                let is_covered = is_within(root.as_bytes(), name.as_bytes());
+                assert_eq!(key.is_in(range.subtree.as_ref().unwrap()), is_covered, "{name:?} in {root:?}");
+                let is_read = range.parts().iter().any(|part| std::ops::RangeBounds::contains(&part.bounds(), &key));
+                assert_eq!(is_read, is_covered && if reverse { name < after } else { name > after });
+            }
+        }
     }
 
     proptest! {
@@ -342,7 +434,7 @@ mod tests {
             let scan = PeerScan {
                 partition, keyspace: place.keyspace, collection: (!all).then_some(place.collection.clone()),
                 prefix: prefix.clone().into(), after: after.clone(), reverse, keys_only: false, rows_max: 1, bytes_max: 1,
-                from: from.clone(), to: to.clone(), summarize: None,
+                from: from.clone(), to: to.clone(), summarize: None, subtree: None,
             };
             let range = RowRange::of(&scan);
             for (at, row) in rows {

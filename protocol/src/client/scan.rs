@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Row;
+use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::query::Query;
@@ -84,6 +85,16 @@ impl Scan {
     pub fn cursor_before(collection: &Bytes) -> Bytes {
         crate::codec::encode(&(collection, Bytes::new())).freeze()
     }
+
+    /// Returns the cursor with which an ascending scan skips the rest of this collection.
+    #[must_use]
+    pub fn cursor_after(collection: &Bytes) -> Bytes {
+        if collection.len() < COLLECTION_BYTES_MAX {
+            return Self::cursor_before(&Bytes::from([&collection[..], &[0]].concat()));
+        }
+        let beyond_keys = Bytes::from([&[u8::MAX; KEY_BYTES_MAX][..], &[0]].concat());
+        crate::codec::encode(&(collection, beyond_keys)).freeze()
+    }
 }
 
 /// The part of a keyspace to scan.
@@ -95,6 +106,36 @@ pub enum ScanScope {
     Partition(u16),
     /// All rows of the keyspace, in one order. Each page asks `r` replicas of every partition.
     Keyspace,
+    /// A collection and those below it (`access::is_within`), in one order. Each page asks as many replicas as for `Keyspace`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Subtree(Bytes),
+    /// The rows of a subtree in one partition.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    SubtreeInPartition(Bytes, u16),
+}
+
+#[cfg(any(not(target_family = "wasm"), feature = "node"))]
+impl ScanScope {
+    /// Returns the scope of one partition: the subtree of `root` in it, or else the whole keyspace.
+    #[must_use]
+    pub fn in_partition(root: Option<Bytes>, index: u16) -> Self {
+        root.map_or(Self::Partition(index), |root| Self::SubtreeInPartition(root, index))
+    }
+
+    /// Returns the collection at the top, if the scope is a subtree.
+    #[must_use]
+    pub const fn root(&self) -> Option<&Bytes> {
+        match self {
+            Self::Subtree(root) | Self::SubtreeInPartition(root, _) => Some(root),
+            Self::Collection(_) | Self::Partition(_) | Self::Keyspace => None,
+        }
+    }
+
+    /// Returns whether each page asks all partitions.
+    #[must_use]
+    pub const fn spans_partitions(&self) -> bool {
+        matches!(self, Self::Keyspace | Self::Subtree(_))
+    }
 }
 
 /// Asks for a page of the rows that match a query, in the query's order.

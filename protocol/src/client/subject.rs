@@ -247,6 +247,8 @@ fn scope_of(scan: &Scan) -> Subject<'_> {
     let collection = match &scan.scope {
         ScanScope::Collection(collection) => Some(&collection[..]),
         ScanScope::Partition(_) | ScanScope::Keyspace => None,
+        #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+        ScanScope::Subtree(root) | ScanScope::SubtreeInPartition(root, _) => Some(&root[..]),
     };
     Subject { right: Right::Read, keyspace: scan.keyspace, collection, key: None }
 }

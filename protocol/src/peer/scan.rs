@@ -94,6 +94,9 @@ pub struct PeerScan {
     /// What to send in place of `Rows`, if anything.
     #[serde(default)]
     pub summarize: Option<Summarize>,
+    /// Only this collection and those below it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subtree: Option<Bytes>,
 }
 
 impl PeerScan {

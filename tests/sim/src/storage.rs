@@ -154,6 +154,7 @@ impl Rig {
             from: None,
             to: None,
             summarize: None,
+            subtree: None,
         };
         let wanted = self.store.scan(&scan, &mut self.out);
         self.settle();
@@ -178,6 +179,7 @@ impl Rig {
                 ranges: vec![LookupRange { from: entry.clone(), ..LookupRange::default() }],
                 reverse: false,
                 entries_max: 1,
+                below: false,
             };
             self.store.look_up(&lookup, &mut self.out).unwrap();
             self.settle();

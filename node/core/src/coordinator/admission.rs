@@ -10,7 +10,7 @@ pub(crate) mod shedding;
 pub(crate) mod waiting;
 
 use shoal_protocol::access::Right;
-use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
+use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::Transaction;
@@ -237,7 +237,7 @@ fn shed<T>(to: T, account: &Account) -> Effect<T> {
 
 /// Returns the length of a delta that takes as long to decode as the request takes to start.
 fn start_bytes(request: &DataRequest) -> usize {
-    if request.scan().is_some_and(|scan| scan.scope == ScanScope::Keyspace) {
+    if request.scan().is_some_and(|scan| scan.scope.spans_partitions()) {
         return QUANTUM_BYTES;
     }
     // A value is only copied, while a delta or a context may consist of many small parts.

@@ -139,6 +139,7 @@ mod tests {
             from: None,
             to: None,
             summarize: None,
+            subtree: None,
         };
         let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan))));
         assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })), "also when it lists a range");

@@ -259,8 +259,10 @@ impl Node {
                 ScanScope::Collection(name) => {
                     of(&Place { keyspace, collection: name.clone(), key: Default::default() })
                 }
-                ScanScope::Partition(index) => Some(Partition { class, index: *index }),
-                ScanScope::Keyspace => None,
+                ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => {
+                    Some(Partition { class, index: *index })
+                }
+                ScanScope::Keyspace | ScanScope::Subtree(_) => None,
             },
         };
         Some(self.worker_of(partition?))

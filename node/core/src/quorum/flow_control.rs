@@ -457,6 +457,7 @@ mod tests {
             ranges: Vec::new(),
             reverse: false,
             entries_max: 2,
+            below: false,
         };
         assert_eq!(Sender::new().send(HOG, 15 * 256, &ReplicaRequest::Lookup(Box::new(lookup))), 15 * 256);
     }

@@ -75,6 +75,7 @@ impl RangeHeal {
             from: None,
             to: None,
             summarize: None,
+            subtree: None,
         });
         if self.scan != scan {
             self.scan.clone_from(&scan);

@@ -265,14 +265,14 @@ impl<T: Clone> Replica<T> {
             }
             ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
             ReplicaRequest::Watch(
-                WatchRequest::Changes { place, after, wait_ms, watch_number }
-                | WatchRequest::PartitionChanges { place, after, wait_ms, watch_number, .. },
+                watch @ (WatchRequest::Changes { after, wait_ms, watch_number, .. }
+                | WatchRequest::PartitionChanges { after, wait_ms, watch_number, .. }),
             ) => {
                 let wait = WatchEnd {
                     until: now.instant + Duration::from_millis((*wait_ms).into()),
                     watch_number: *watch_number,
                 };
-                self.watch(cx, place, *after, wait);
+                self.watch(cx, watch, *after, wait);
                 Ok(())
             }
             ReplicaRequest::Watch(WatchRequest::Cancel { watch_number, .. }) => {
@@ -324,7 +324,7 @@ impl<T: Clone> Replica<T> {
         // A row that was removed has no lsn any more. Its watch still needs a response that is newer than its last
         // change.
         let place = key.place();
-        let limit = self.store.watch_limit(key.partition(), &place);
+        let limit = self.store.watch_limit(key.partition(), &place, false);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let lsn = visible.lsn();
         let object = visible.bytes();

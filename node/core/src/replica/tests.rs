@@ -104,6 +104,7 @@ impl Bench {
             from: None,
             to: None,
             summarize: None,
+            subtree: None,
         };
         self.request(tenant, ReplicaRequest::Scan(Box::new(scan)));
     }

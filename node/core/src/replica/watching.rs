@@ -8,12 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::address::Place;
 use shoal_protocol::error::Resource;
 use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
-use shoal_protocol::watch::{Mark, WatchResponse};
+use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
 use shoal_storage::{Changed, NewWatch, RowKey, WatchId};
 
 use super::serving::RequestContext;
@@ -63,16 +62,23 @@ impl<T> Watchers<T> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Responds when a key of `place` has changed after the mark `after`, or when the wait is over.
-    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, mut wait: WatchEnd) {
+    /// Responds when a watched key has changed after the mark `after`, or when the wait is over.
+    pub(super) fn watch(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        request: &WatchRequest,
+        after: Option<Mark>,
+        mut wait: WatchEnd,
+    ) {
         let RequestContext { now, from, deadline, partition, tenant, out, .. } = cx;
+        let (place, below) = (request.place(), matches!(request, WatchRequest::PartitionChanges { .. }));
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }
         // A watch with a forged mark beyond the feed would wake for each change, and never end.
         let is_own = |mark: &Mark| mark.store == self.store.leases().incarnation && mark.lsn <= self.store.feed_end();
         let Some(after) = after.filter(is_own) else {
-            let through = self.store.watch_limit(partition, place);
+            let through = self.store.watch_limit(partition, place, below);
             return out.push(self.empty_report(from, through, true));
         };
         let bytes = REQUEST_BYTES + 2 * (place.collection.len() + place.key.len());
@@ -85,8 +91,9 @@ impl<T: Clone> Replica<T> {
         if !waits {
             wait.until = deadline;
         }
-        let id =
-            self.store.watch(NewWatch { partition, place, after: after.lsn, tenant, waits }, &mut self.store_effects);
+        let id = self
+            .store
+            .watch(NewWatch { partition, place, below, after: after.lsn, tenant, waits }, &mut self.store_effects);
         self.watches.watchers.insert(id, (from, wait, tenant, bytes));
         self.watches.shares.add(tenant, bytes);
         self.watches.ends.insert((wait.until, id));
@@ -162,6 +169,7 @@ const WAITING_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 192 << 20 };
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::address::Place;
     use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 
     use super::*;

@@ -252,7 +252,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             let to = successor(prefix.clone()).map_or(Bound::Unbounded, |end| Bound::Excluded(Bytes::from(end)));
             let mut next = Some(Bound::Included(Bytes::from(prefix)));
             while let Some(from) = next {
-                let range = RowRange { keyspace, from, to: to.clone(), key_prefix: Bytes::new() };
+                let range = RowRange { keyspace, from, to: to.clone(), key_prefix: Bytes::new(), subtree: None };
                 let request =
                     ScanRequest { id: ScanId(0), range, reverse: false, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
                 let page = match in_file(&file, || self.rows.of(partition).scan(&request)) {

@@ -1,4 +1,4 @@
-//! Watches: waiting for the next change of a key, a collection, or a keyspace in one partition.
+//! Watches: waiting for the next change of a key, a collection, or a subtree or a keyspace in one partition.
 //!
 //! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
 //! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
@@ -19,7 +19,7 @@ use shoal_protocol::id::{Lsn, Partition, Tenant};
 use super::hidden::HiddenChanges;
 use crate::Store;
 use crate::effect::{FeedContent, FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
-use crate::key::RowKey;
+use crate::key::{RowKey, subtree_prefixes, subtree_scope};
 use crate::rowset::IngestRow;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +34,8 @@ pub struct NewWatch<'a> {
     pub partition: Partition,
     /// A key; its whole collection if the key is empty; the keyspace if the collection is empty, too.
     pub place: &'a Place,
+    /// Whether the collections below that of `place` count, too.
+    pub below: bool,
     pub after: Lsn,
     pub tenant: Option<Tenant>,
     /// Whether to wait if there is no change yet. Otherwise the watch ends when it has read the feed.
@@ -75,7 +77,7 @@ pub(crate) struct FeedWatches {
     pub(crate) hidden: HiddenChanges,
 }
 
-/// The watches of one keyspace, collection or key.
+/// The watches of one keyspace, subtree, collection or key.
 #[derive(Debug)]
 struct ScopeWatches {
     count: usize,
@@ -102,7 +104,7 @@ struct ReadyWatches {
 struct FeedWatch {
     waits: bool,
     tenant: Option<Tenant>,
-    /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
+    /// The watched keyspace, subtree, collection or key, as one of `RowKey::all_scopes`.
     scope: Vec<u8>,
     /// There was no matching change between the requested lsn and this one.
     through: Lsn,
@@ -116,7 +118,7 @@ impl FeedWatches {
         if self.by_id.is_empty() {
             return;
         }
-        for scope in key.scopes() {
+        for scope in key.all_scopes() {
             let Some(watches) = self.by_scope.get_mut(scope) else { continue };
             watches.joined = lsn;
             for id in std::mem::take(&mut watches.asleep) {
@@ -148,8 +150,12 @@ impl FeedWatches {
     /// Returns the lowest lsn of the rows in `scope` that are being ingested.
     fn first_ingesting(&self, scope: &[u8]) -> Option<Lsn> {
         self.ingesting.iter().find_map(|rows| {
-            let first = rows.get(rows.partition_point(|row| row.key.as_bytes() < scope))?;
-            first.key.scopes().contains(&scope).then_some(first.lsn)
+            let first_from = |start: &[u8]| {
+                let first = rows.get(rows.partition_point(|row| row.key.as_bytes() < start))?;
+                first.key.is_in(scope).then_some(first.lsn)
+            };
+            // Other collections lie between the parts of a subtree.
+            first_from(scope).or_else(|| subtree_prefixes(scope).iter().find_map(|start| first_from(&start[..])))
         })
     }
 
@@ -176,10 +182,10 @@ impl FeedWatches {
 
     /// Adds a watch, which reads its feed once that is complete up to `joined`, unless it can have missed nothing.
     fn add(&mut self, request: NewWatch<'_>, joined: Lsn, feed_end: Lsn) -> WatchId {
-        let NewWatch { partition, place, after, tenant, waits } = request;
+        let NewWatch { partition, place, below, after, tenant, waits } = request;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
-        let scope = scope_of(partition, place);
+        let scope = scope_of(partition, place, below);
         let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0), since: feed_end };
         let neighbours = self.by_scope.entry(scope.clone()).or_insert(first);
         neighbours.count += 1;
@@ -261,7 +267,7 @@ impl FeedWatches {
     fn read(&mut self, id: WatchId, page: &FeedPage) -> Option<Changed> {
         let watch = self.by_id.get_mut(&id)?;
         let is_gap = page.floor > watch.through;
-        let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
+        let changes = page.changes.iter().filter(|change| change.key.is_in(&watch.scope));
         let mut keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
         self.hidden.filter(&watch.scope, watch.through, &mut keys);
         let neighbours = self.by_scope.get_mut(&watch.scope)?;
@@ -319,7 +325,8 @@ impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
     pub fn watch(&mut self, request: NewWatch<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
-        let is_ingesting = self.watches.first_ingesting(&scope_of(request.partition, request.place)).is_some();
+        let is_ingesting =
+            self.watches.first_ingesting(&scope_of(request.partition, request.place, request.below)).is_some();
         let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
         let id = self.watches.add(request, joined, self.feed_end());
         self.read_for_watches(out);
@@ -335,8 +342,8 @@ impl Store {
 
     /// Returns the lsn up to which all changes of a watched place are synced and in the feed.
     #[must_use]
-    pub fn watch_limit(&self, partition: Partition, place: &Place) -> Lsn {
-        self.watches.limit(&scope_of(partition, place), self.synced())
+    pub fn watch_limit(&self, partition: Partition, place: &Place, below: bool) -> Lsn {
+        self.watches.limit(&scope_of(partition, place, below), self.synced())
     }
 
     /// Returns the lsn up to which everything is synced and in the feeds.
@@ -379,10 +386,13 @@ impl Store {
     }
 }
 
-/// Returns the one of `RowKey::scopes` that a watch of `place` covers.
-fn scope_of(partition: Partition, place: &Place) -> Vec<u8> {
+/// Returns the one of `RowKey::all_scopes` that a watch of `place` covers.
+fn scope_of(partition: Partition, place: &Place, below: bool) -> Vec<u8> {
     let key = RowKey::new(partition, place);
     let [keyspace, _, whole] = key.scopes();
+    if below {
+        return subtree_scope(keyspace, &place.collection);
+    }
     if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec()
 }
 
@@ -406,7 +416,11 @@ mod tests {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index };
         let (place, tenant) = (&place("c", ""), Some(Tenant::of(number / 1_000)));
         watches.next = number;
-        watches.add(NewWatch { partition, place, after: Lsn(through), tenant, waits: true }, Lsn(9), Lsn(9));
+        watches.add(
+            NewWatch { partition, place, below: false, after: Lsn(through), tenant, waits: true },
+            Lsn(9),
+            Lsn(9),
+        );
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -425,7 +439,11 @@ mod tests {
         let places =
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
         let ids = places.each_ref().map(|place| {
-            watches.add(NewWatch { partition, place, after: Lsn(0), tenant: None, waits: true }, Lsn(1), Lsn(1))
+            watches.add(
+                NewWatch { partition, place, below: false, after: Lsn(0), tenant: None, waits: true },
+                Lsn(1),
+                Lsn(1),
+            )
         });
 
         while let Some(id) = watches.take_next(Lsn(1)) {
@@ -478,8 +496,14 @@ mod tests {
     fn a_renewed_watch_reads_the_feed_only_if_its_place_may_have_changed() {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 1 };
         let reads = |watches: &mut FeedWatches, collection, after, end| {
-            let request =
-                NewWatch { partition, place: &place(collection, ""), after: Lsn(after), tenant: None, waits: true };
+            let request = NewWatch {
+                partition,
+                place: &place(collection, ""),
+                below: false,
+                after: Lsn(after),
+                tenant: None,
+                waits: true,
+            };
             let id = watches.add(request, Lsn(end), Lsn(end));
             let reads = watches.take_next(Lsn(end)) == Some(id);
             watches.remove(id);

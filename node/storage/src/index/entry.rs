@@ -4,6 +4,7 @@
 //! collection. Both are escaped like the collection of a row key. Source: docs/formats/rows.md#indexes.
 //! Invariant: the entries of a row depend on its object alone, and on no clock.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
@@ -31,9 +32,22 @@ pub(crate) struct EntryRange {
     pub(crate) to: Vec<u8>,
     /// The leading bytes that its entries have in common, and by which a page is not sorted.
     pub(crate) shared_bytes: usize,
+    /// The collection among these bytes, if a page merges it with others.
+    pub(crate) merged: Option<Bytes>,
 }
 
 impl EntryRange {
+    /// Returns the bytes by which a page sorts an entry or a bound of this range.
+    pub(crate) fn sort_key<'a>(&self, entry: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let rest = entry.get(self.shared_bytes..)?;
+        let Some(collection) = &self.merged else { return Some(Cow::Borrowed(rest)) };
+        let (_, key) = split_escaped(rest)?;
+        let mut bytes = rest[..rest.len() - key.len()].to_vec();
+        push_escaped(&mut bytes, collection);
+        bytes.extend_from_slice(key);
+        Some(Cow::Owned(bytes))
+    }
+
     /// Makes this the same range in another partition.
     pub(crate) fn move_to(&mut self, partition: Partition) {
         for bound in [&mut self.from, &mut self.to] {
@@ -76,7 +90,12 @@ impl Section {
     /// additions are wild unless the index `lists_sums`.
     pub(crate) fn wild_range(self, own: Option<&[u8]>, lists_sums: bool) -> EntryRange {
         let (first, last) = (TermKey::WILD, if lists_sums { TermKey::WILD } else { TermKey::SUMMED });
-        EntryRange { from: self.before(own, &first.0), to: self.after(own, &last.0), shared_bytes: SECTION_BYTES }
+        EntryRange {
+            from: self.before(own, &first.0),
+            to: self.after(own, &last.0),
+            shared_bytes: SECTION_BYTES,
+            merged: None,
+        }
     }
 
     /// Returns a range that a lookup requests.
@@ -93,7 +112,7 @@ impl Section {
         let to = range.to.as_ref().map_or_else(|| self.before(own, &whole(&[u8::MAX])), bound).max(from.clone());
         // Two bytes end the term, and two more the empty collection behind it.
         let shared_bytes = self.before(own, &range.prefix).len() - if own.is_some() { 2 } else { 4 };
-        EntryRange { from, to, shared_bytes }
+        EntryRange { from, to, shared_bytes, merged: None }
     }
 
     fn before(self, own: Option<&[u8]>, term: &[u8]) -> Vec<u8> {

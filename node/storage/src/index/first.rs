@@ -16,7 +16,7 @@ use crate::key::split_escaped;
 pub(crate) struct FirstEntries {
     pub(crate) reverse: bool,
     count_max: usize,
-    /// Whole entries, by their bytes after those that their range shares.
+    /// Whole entries, by their `EntryRange::sort_key`.
     entries: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
     /// The sort key of the first entry that was dropped.
@@ -30,8 +30,8 @@ impl FirstEntries {
 
     /// Takes an entry of a range. Returns false if later ones cannot be part of the page.
     pub(crate) fn offer(&mut self, range: &EntryRange, entry: &[u8]) -> bool {
-        let order = entry.get(range.shared_bytes..).unwrap_or_default();
-        if self.is_beyond(order) {
+        let order = range.sort_key(entry).unwrap_or_default();
+        if self.is_beyond(&order) {
             return false;
         }
         self.bytes += entry.len();
@@ -42,18 +42,23 @@ impl FirstEntries {
             self.bytes -= dropped.len();
             self.end = Some(end);
         }
-        !self.is_beyond(order)
+        !self.is_beyond(&order)
     }
 
     /// Returns whether a range begins before the end of the page, and so must be searched.
     pub(crate) fn needs(&self, range: &EntryRange) -> bool {
         let start = if self.reverse { &range.to } else { &range.from };
-        range.from < range.to && !start.get(range.shared_bytes..).is_some_and(|order| self.is_beyond(order))
+        range.from < range.to && !range.sort_key(start).is_some_and(|order| self.is_beyond(&order))
     }
 
     /// Returns whether the page takes neither this entry of a range, nor any greater one.
     pub(crate) fn ends_below(&self, range: &EntryRange, entry: &[u8]) -> bool {
-        !self.reverse && entry.get(range.shared_bytes..).is_some_and(|order| self.is_beyond(order))
+        !self.reverse && range.sort_key(entry).is_some_and(|order| self.is_beyond(&order))
+    }
+
+    /// Notes that any entry of an ascending page may be missing.
+    pub(crate) fn give_up(&mut self) {
+        *self = Self { end: Some(Vec::new()), ..Self::new(self.count_max, self.reverse) };
     }
 
     /// Returns whether no entry was dropped.

@@ -105,9 +105,8 @@ impl Postings {
         self.entries.contains(entry)
     }
 
-    /// Offers the postings of a range to a page.
-    pub(crate) fn search(&self, range: &EntryRange, page: &mut FirstEntries) {
-        search_set(&self.entries, range, page);
+    pub(super) const fn entries(&self) -> &EntrySet {
+        &self.entries
     }
 
     pub(super) fn add(&mut self, key: &RowKey, entries: Vec<Vec<u8>>, lsn: Lsn) {

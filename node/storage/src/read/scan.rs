@@ -169,9 +169,11 @@ fn gather<'a>(
 
     // Beyond this key, at least one source has not been read.
     let mut horizon = if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
+    let ranges = request.range.parts();
     for (index, memtable) in tables.memtables.iter().enumerate() {
-        let Some(memtable) = memtable.filter(|_| !request.range.is_empty()) else { continue };
-        let entries = memtable.range(request.range.bounds()).filter(|(key, _)| request.range.accepts(key));
+        let Some(memtable) = *memtable else { continue };
+        let entries = ranges.iter().flat_map(move |range| memtable.range(range.bounds()));
+        let entries = entries.filter(|(key, _)| request.range.accepts(key));
         let mut entries: Box<dyn Iterator<Item = _>> =
             if request.reverse { Box::new(entries.rev()) } else { Box::new(entries) };
         let mut last = None;
@@ -303,7 +305,13 @@ mod tests {
             |number| RowKey::new(partition, &Place { keyspace, collection: Bytes::new(), key: vec![number].into() });
         let is_repeated = |reverse, finished, commits: &[u8]| {
             let mut scans = Scans::default();
-            let range = RowRange { keyspace, from: Bound::Unbounded, to: Bound::Unbounded, key_prefix: Bytes::new() };
+            let range = RowRange {
+                keyspace,
+                from: Bound::Unbounded,
+                to: Bound::Unbounded,
+                key_prefix: Bytes::new(),
+                subtree: None,
+            };
             let id = scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
             for number in commits.iter() {
                 scans.touch(&Committed::Keys([&key(*number)].into()));

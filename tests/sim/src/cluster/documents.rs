@@ -220,7 +220,7 @@ impl Application<'_> {
             _ if document.spec.layout == KeyspaceLayout::Key && dice.percent(75) => {}
             _ => {
                 let search = Search::draw(dice, document);
-                if search.scan.scope != ScanScope::Keyspace || self.searches_keyspaces() {
+                if !search.scan.scope.spans_partitions() || self.searches_keyspaces() {
                     self.searches.push(search);
                     self.ask(self.searches.len() - 1);
                 }
@@ -418,6 +418,8 @@ impl Application<'_> {
         let has_collections = search.scan.keyspace == self.sim.history.spaces[0].id;
         world.count(match (page.index.is_some(), &search.scan.scope) {
             (false, ScanScope::Keyspace) => "scanned pages of a keyspace",
+            (false, ScanScope::Subtree(_)) => "scanned pages of a subtree",
+            (true, ScanScope::Subtree(_)) => "indexed pages of a subtree",
             (false, _) => "scanned pages of a collection",
             (true, ScanScope::Keyspace) if has_collections => "indexed pages across collections",
             (true, ScanScope::Keyspace) => "indexed pages under layout key",

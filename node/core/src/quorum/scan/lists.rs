@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shoal_protocol::access::SEPARATORS;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::index::{IndexEntry, LookupRange, PeerLookup};
@@ -100,10 +101,11 @@ impl QueryPlan {
             partitions: [&[list.partition.index][..], &list.further[..]].concat(),
             keyspace: selection.scan.keyspace,
             index: access.index.id,
-            collection: selection.collection.clone().unwrap_or_default(),
+            collection: selection.top_collection().cloned().unwrap_or_default(),
             ranges: pairs.filter_map(range).collect(),
             reverse: selection.scan.reverse,
             entries_max: portion.rows_max.min(portion.bytes_max.div_ceil(ENTRY_BYTES)),
+            below: selection.scan.scope.root().is_some(),
         }))
     }
 }
@@ -137,6 +139,10 @@ fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) 
     let first = |term: Bytes| IndexEntry { term, ..IndexEntry::default() };
     if !is_one_term(range) {
         return (first(range.from.clone()), first(range.to.clone()));
+    }
+    if let Some(root) = selection.scan.scope.root() {
+        let at = |collection: Bytes| IndexEntry { collection, ..first(range.from.clone()) };
+        return (at(root.clone()), at([&root[..], &[SEPARATORS[1] + 1]].concat().into()));
     }
     let Some(collection) = &selection.collection else {
         return (first(range.from.clone()), first(successor(&range.from)));
@@ -185,6 +191,7 @@ fn scan_request(selection: &Selection, list: &List, after: Option<&IndexEntry>, 
         from,
         to,
         summarize: Some(Summarize { detail, above_bytes, conflict, has_votes, wall }),
+        subtree: scan.scope.root().cloned(),
     }
 }
 

@@ -148,7 +148,7 @@ impl IndexAccess {
 /// Returns whether an index has entries for the whole scope, and names only rows that the client may read.
 fn is_usable(selection: &Selection, rights: &Rights, index: &Index) -> bool {
     let spec = &index.spec;
-    let Some(collection) = &selection.collection else { return spec.across };
+    let Some(collection) = selection.top_collection() else { return spec.across };
     spec.covers(collection) && (!spec.across || rights.check(Right::Read, &selection.info.name, None).is_ok())
 }
 

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shoal_protocol::access::is_within;
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place, encode_part};
 use shoal_protocol::client::{Find, KeyspaceInfo, KeyspaceLayout, SCAN_LIMIT_MAX, Scan, ScanScope};
 use shoal_protocol::codec;
@@ -51,7 +52,7 @@ pub(super) struct Position {
 pub(super) enum IndexObstacle {
     Missing,
     Building,
-    /// The wild rows are too many, or too large.
+    /// The wild rows are too many or too large, or a subtree has too many collections.
     Wild,
 }
 
@@ -80,25 +81,10 @@ impl Selection {
         scan.reverse |= query.reverse;
         query.reverse = scan.reverse;
 
-        let unnamed = (info.spec.layout == KeyspaceLayout::Key).then(Bytes::new);
-        let (partitions, collection) = match &scan.scope {
-            ScanScope::Collection(_) if unnamed.is_some() => {
-                return Err(bad("a keyspace with layout key has no collections to scan"));
-            }
-            ScanScope::Collection(collection) if collection.is_empty() => {
-                return Err(bad("the collection name must not be empty"));
-            }
-            ScanScope::Collection(collection) => {
-                validate::names(collection, &[])?;
-                let place = Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() };
-                let index = place.partition(info.spec.class).index;
-                (index..index + 1, Some(place.collection))
-            }
-            ScanScope::Partition(index) if *index >= PARTITIONS_COUNT => return Err(bad("no such partition")),
-            ScanScope::Partition(index) => (*index..index + 1, unnamed),
-            ScanScope::Keyspace if pinned.is_some() => return Err(bad("a backup scans one partition at a time")),
-            ScanScope::Keyspace => (0..PARTITIONS_COUNT, unnamed),
-        };
+        let (partitions, collection) = locate(&info, &scan.scope)?;
+        if pinned.is_some() && scan.scope.spans_partitions() {
+            return Err(bad("a backup scans one partition at a time"));
+        }
         let first = Partition { class: info.spec.class, index: partitions.start };
         Scope::of(&info, scan.level).quorum(cluster, first, scan.r, |numbers| numbers.r)?;
         let pinned = pinned.map(|pinned| backup::all_of(cluster, first, &pinned)).transpose()?;
@@ -168,8 +154,14 @@ impl Selection {
     pub(super) fn selects(&self, position: &Position) -> bool {
         let IndexEntry { collection, key, .. } = &position.entry;
         self.collection.as_ref().is_none_or(|own| compare(own, collection).is_eq())
+            && self.scan.scope.root().is_none_or(|root| is_within(root, collection))
             && self.scan.selects(key)
             && self.keys.admits(key)
+    }
+
+    /// Returns the only collection, or the root of the subtree.
+    pub(super) fn top_collection(&self) -> Option<&Bytes> {
+        self.collection.as_ref().or_else(|| self.scan.scope.root())
     }
 
     /// Returns the collection and the keys of the only rows that can match, if the query names them.
@@ -186,12 +178,14 @@ impl Selection {
         if obstacle == IndexObstacle::Wild {
             let reason = "too many documents have more than 256 values in this field, and no index can \
                           sort those; order by a field with a plain value";
-            return RequestError::BadQuery { place: "order".into(), reason: reason.into() };
+            let wide = ". Or the subtree has too many collections for this index; query a smaller one";
+            let reason = [reason, if self.scan.scope.root().is_some() { wide } else { "" }].concat();
+            return RequestError::BadQuery { place: "order".into(), reason };
         }
         let is_building = obstacle == IndexObstacle::Building;
         let keyspace = &self.info.name;
         let path = quoted(FieldPath::join(&self.query.index_paths()));
-        let command = match &self.collection {
+        let command = match self.top_collection() {
             _ if is_building => format!("shoal index list {keyspace}"),
             Some(collection) if collection.is_empty() => format!("shoal index create {keyspace} {path}"),
             Some(collection) => format!("shoal index create {keyspace}/{} {path}", encode_part(collection)),
@@ -250,6 +244,35 @@ pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Op
         pinned: None,
     };
     Some(all.read_cursor(bytes).ok()?.into_cursor(&all))
+}
+
+/// Checks a scope. Returns its partitions, and its collection if it has only one.
+fn locate(info: &KeyspaceInfo, scope: &ScanScope) -> Result<(Range<u16>, Option<Bytes>), RequestError> {
+    let unnamed = (info.spec.layout == KeyspaceLayout::Key).then(Bytes::new);
+    if let ScanScope::Collection(name) | ScanScope::Subtree(name) | ScanScope::SubtreeInPartition(name, _) = scope {
+        if unnamed.is_some() {
+            return Err(bad("a keyspace with layout key has no collections to scan"));
+        }
+        if name.is_empty() {
+            return Err(bad("the collection name must not be empty"));
+        }
+        validate::names(name, &[])?;
+    }
+    match scope {
+        ScanScope::Collection(collection) => {
+            let place = Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() };
+            let index = place.partition(info.spec.class).index;
+            Ok((index..index + 1, Some(place.collection)))
+        }
+        ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => {
+            if *index < PARTITIONS_COUNT {
+                Ok((*index..index + 1, unnamed))
+            } else {
+                Err(bad("no such partition"))
+            }
+        }
+        ScanScope::Keyspace | ScanScope::Subtree(_) => Ok((0..PARTITIONS_COUNT, unnamed)),
+    }
 }
 
 /// Returns the greatest possible key below `key`, or else the empty one, which no row has.

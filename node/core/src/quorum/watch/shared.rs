@@ -33,8 +33,8 @@ pub(crate) struct SharedPollId(pub(super) u64);
 #[derive(Debug)]
 pub(crate) struct SharedPolls {
     polls: BTreeMap<SharedPollId, Box<SharedPoll>>,
-    /// The poll of each place, index of a partition and credential. A poll that is missing here was replaced, and is about to end.
-    by_place: BTreeMap<(Place, u16, u64), SharedPollId>,
+    /// The poll of each place, named partition and credential. A poll that is missing here was replaced, and is about to end.
+    by_place: BTreeMap<(Place, Option<u16>, u64), SharedPollId>,
     timers: BTreeSet<(Instant, SharedPollId)>,
     last_id: u64,
     /// Orders the subjects of a credential differently in each process.
@@ -300,8 +300,8 @@ impl SharedPolls {
     }
 }
 
-fn key_of(watched: &Watched, tenant: Tenant) -> (Place, u16, u64) {
-    (watched.place.clone(), watched.partition.index, tenant.credential)
+fn key_of(watched: &Watched, tenant: Tenant) -> (Place, Option<u16>, u64) {
+    (watched.place.clone(), watched.whole_partition(), tenant.credential)
 }
 
 const fn rank(tenant: Tenant, salt: u64) -> (u64, u64) {

@@ -13,11 +13,12 @@ use crate::quorum::scope::local_quorum;
 use crate::quorum::tally::Tally;
 use crate::quorum::{ClusterView, Scope, validate};
 
-/// A key, a collection, or a keyspace in one partition.
+/// A key, a collection, or a subtree or a keyspace in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Watched {
-    /// Has neither collection nor key if the whole partition is watched.
     pub(super) place: Place,
+    /// Whether the request has named the partition. `place` then is the root of a subtree, or has only the keyspace.
+    spans_collections: bool,
     pub(super) partition: Partition,
     pub(super) conflict: Conflict,
     pub(super) has_votes: bool,
@@ -32,10 +33,15 @@ impl Watched {
         let info = validate::keyspace(cluster, place.keyspace)?;
         validate::names(&place.collection, &place.key)?;
 
-        let hash = place.row_hash() ^ u64::from(partition.unwrap_or(0));
+        let spans_collections = partition.is_some();
+        let is_subtree = spans_collections && !place.collection.is_empty();
+        if is_subtree && info.spec.layout == KeyspaceLayout::Key {
+            return bad("a keyspace with layout key has no collections to watch");
+        }
+        let hash = place.row_hash() ^ u64::from(partition.unwrap_or(0)) ^ (u64::from(is_subtree) << u16::BITS);
         let partition = if let Some(index) = partition {
-            if index >= PARTITIONS_COUNT || !place.collection.is_empty() || !place.key.is_empty() {
-                return bad("a watch of a partition needs a valid partition number, and no collection or key");
+            if index >= PARTITIONS_COUNT || !place.key.is_empty() {
+                return bad("a watch of a partition needs a valid partition number, and no key");
             }
             Partition { class: info.spec.class, index }
         } else if !place.key.is_empty() {
@@ -49,7 +55,7 @@ impl Watched {
         // A watch waits for long, and must not keep the whole buffer in which its request has arrived.
         let [collection, key] = [&place.collection, &place.key].map(|name| Bytes::copy_from_slice(name));
         let (conflict, has_votes) = (info.spec.conflict(), info.spec.kind.has_votes());
-        Ok(Self { place: Place { collection, key, ..place }, partition, conflict, has_votes, hash })
+        Ok(Self { place: Place { collection, key, ..place }, spans_collections, partition, conflict, has_votes, hash })
     }
 
     /// Returns the horizon for a cursor that is up to date.
@@ -57,15 +63,15 @@ impl Watched {
         if self.has_votes { cluster.calendar.horizon } else { Day::NONE }
     }
 
-    /// Returns the index of the partition, if all of it is watched.
+    /// Returns the index of the partition, if a keyspace or a subtree is watched in it.
     pub(super) fn whole_partition(&self) -> Option<u16> {
-        (self.place.collection.is_empty() && self.place.key.is_empty()).then_some(self.partition.index)
+        self.spans_collections.then_some(self.partition.index)
     }
 
-    /// Returns the place of a key that a replica names. Its collection counts only if a whole partition is watched.
+    /// Returns the place of a key that a replica names. Its collection counts only if several are watched.
     pub(super) fn place_of(&self, named: &[u8], key: &[u8]) -> Place {
-        let is_whole = self.whole_partition().is_some();
-        let collection = if is_whole { Bytes::copy_from_slice(named) } else { self.place.collection.clone() };
+        let collection =
+            if self.spans_collections { Bytes::copy_from_slice(named) } else { self.place.collection.clone() };
         Place { keyspace: self.place.keyspace, collection, key: Bytes::copy_from_slice(key) }
     }
 

@@ -1,4 +1,4 @@
-//! Reports the changes of a collection or a keyspace as server-sent events.
+//! Reports the changes of a collection, a subtree or a keyspace as server-sent events.
 //!
 //! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after `restarted` all rows follow again.
 //! `error` has a problem, and ends the stream. An id is the position of the watch. That of a keyspace is long, so it is sent at
@@ -22,7 +22,7 @@ use shoal_client::watching::watcher::{PartRequest, WatchSender, Watcher};
 use shoal_client::{WatchEvent, WatchFrom};
 use shoal_core::admission::{Reservation, WatchDemand};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceSpec};
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceSpec, ScanScope};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PARTITIONS_COUNT;
@@ -41,6 +41,8 @@ struct ChangeStream {
     caller: Arc<HttpCaller>,
     spec: KeyspaceSpec,
     watcher: Watcher<LocalSender>,
+    /// The event that has the first id, if any.
+    opening: &'static str,
     /// The least time between two ids.
     position_every: Duration,
     /// When the client got the last id; `None` before the first one.
@@ -60,6 +62,7 @@ struct LocalSender(Arc<HttpCaller>);
 pub(super) fn start(parameters: WatchParameters, headers: &HeaderMap) -> Result<WatchFrom, Problem> {
     let id = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()));
     match id.as_deref().unwrap_or(&parameters.position) {
+        "" if parameters.initial == Some(false) => Ok(WatchFrom::Now),
         "" => Ok(WatchFrom::Current),
         text => text.parse().map(WatchFrom::Position).map_err(Problem::request),
     }
@@ -68,15 +71,19 @@ pub(super) fn start(parameters: WatchParameters, headers: &HeaderMap) -> Result<
 pub(super) async fn watch(
     caller: HttpCaller,
     info: KeyspaceInfo,
-    collection: Option<Bytes>,
+    scope: ScanScope,
     from: WatchFrom,
 ) -> Result<Response, Problem> {
-    let (is_whole, is_new) = (collection.is_none(), from == WatchFrom::Current);
-    let place = Place { keyspace: info.id, collection: collection.unwrap_or_default(), key: Bytes::new() };
+    let (is_whole, is_new) = (scope.spans_partitions(), !matches!(from, WatchFrom::Position(_)));
+    let opening = if from == WatchFrom::Now { "event: caught_up\ndata: {}\n" } else { "" };
+    let collection =
+        if let ScanScope::Collection(name) | ScanScope::Subtree(name) = scope { name } else { Bytes::new() };
+    let place = Place { keyspace: info.id, collection, key: Bytes::new() };
     check(&caller, Watch { partition: is_whole.then_some(0), ..Watch::new(place.clone(), None) }, is_new).await?;
     let account = caller.authorize(None).await?;
     let caller = Arc::new(caller);
-    let watcher = Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, from).map_err(Problem::request)?;
+    let watcher =
+        Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, is_whole, from).map_err(Problem::request)?;
 
     // The node counts the partitions of a keyspace only when they are listed, which can take long.
     let (streams, count) = (&*caller.site.keyspace_streams, if is_whole { PARTITIONS_COUNT.into() } else { 1 });
@@ -92,6 +99,7 @@ pub(super) async fn watch(
         caller,
         spec: info.spec,
         watcher,
+        opening,
         position_every: if is_whole { POSITION_EVERY } else { Duration::ZERO },
         position_sent_at: None,
         is_ahead: false,
@@ -127,7 +135,7 @@ impl ChangeStream {
     async fn next_text(&mut self) -> Result<String, Problem> {
         let Some(sent_at) = self.position_sent_at else {
             self.watcher.begin().await?;
-            return self.with_id(String::new()).await;
+            return self.with_id(self.opening.to_owned()).await;
         };
         let id_at = sent_at + if self.is_ahead { self.position_every } else { QUIET_POSITION_EVERY };
         let mut events = Vec::new();

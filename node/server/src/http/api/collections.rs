@@ -1,7 +1,8 @@
-//! Lists the collections of a keyspace with their sizes, page by page.
+//! Lists the collections of a keyspace or a subtree, page by page.
 //!
 //! Shape: a page is `{"collections": [{"collection", "keys", "bytes"}], "cursor"?, "complete"}`. The cursor is a
 //! `CollectionListing`, so a collection is counted across as many requests as it needs, and appears once.
+//! A `sorted` page has only names. It comes from a scan of keys that skips the rest of each collection, and has the cursor of that scan.
 //! Bound: a request begins no further scan after `READ_BYTES_MAX` or `WORK_WITHIN`, or when its client's share is full.
 
 use std::time::Duration;
@@ -16,20 +17,26 @@ use bytes::Bytes;
 use serde::Serialize;
 use shoal_client::listing::{CollectionListing, CollectionSize, LISTING_PAGE_ROWS};
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, SCAN_LIMIT_MAX, Scan, ScanScope};
+use shoal_protocol::client::{Cursor, DataRequest, KeyspaceInfo, SCAN_LIMIT_MAX, Scan, ScanScope};
 use shoal_protocol::codec;
 use tokio::time::Instant;
 
+use super::listing::page;
 use super::parameters::{self, CollectionsParameters};
 use super::{HttpCaller, Problem, keyspaces};
 use crate::json::record::{CollectionDocument, Name};
 
 #[derive(Serialize)]
-struct CollectionsPage {
-    collections: Vec<CollectionDocument>,
+struct CollectionsPage<T> {
+    collections: Vec<T>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
     complete: bool,
+}
+
+#[derive(Serialize)]
+struct NamedCollection {
+    collection: Name,
 }
 
 impl From<&CollectionSize> for CollectionDocument {
@@ -44,11 +51,15 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
     if !(1..=SCAN_LIMIT_MAX).contains(&limit) {
         return Err(Problem::request(format!("limit: 1 to {SCAN_LIMIT_MAX} are allowed")));
     }
-    let mut listing = listing_of(parameters)?;
     let info = keyspaces::find(&caller, KeyspaceName::new(name).map_err(Problem::request)?).await?;
     keyspaces::check_layout(&info, true)?;
+    if parameters.sorted {
+        return list_sorted(&caller, &info, parameters, limit as usize).await;
+    }
 
-    let mut all = CollectionsPage { collections: Vec::new(), cursor: None, complete: true };
+    let root = parameters.below.clone().map(Bytes::from);
+    let mut listing = listing_of(parameters)?;
+    let mut all = CollectionsPage::<CollectionDocument> { collections: Vec::new(), cursor: None, complete: true };
     let (until, mut read_bytes, mut names_bytes) = (Instant::now() + WORK_WITHIN, 0, 0);
     while let Some((partition, cursor)) = listing.next_scan() {
         let left = limit as usize - all.collections.len();
@@ -58,21 +69,9 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
             break;
         }
 
-        let scan = Scan {
-            keyspace: info.id,
-            scope: ScanScope::Partition(partition),
-            prefix: Bytes::new(),
-            cursor: Some(cursor),
-            reverse: false,
-            limit: LISTING_PAGE_ROWS,
-            values: true,
-            r: None,
-            from: None,
-            to: None,
-            level: None,
-        };
-        let response = caller.request(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
-        let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };
+        let scope = ScanScope::in_partition(root.clone(), partition);
+        let scan = Scan { cursor: Some(cursor), ..Scan::new(info.id, scope, LISTING_PAGE_ROWS) };
+        let page = page(&caller, &info, None, None, DataRequest::Scan(scan)).await?;
         all.complete &= page.complete;
         read_bytes +=
             page.rows.iter().map(|row| row.collection.len() + row.key.len() + row.object.len()).sum::<usize>();
@@ -80,6 +79,39 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
         names_bytes += counted.iter().map(|size| size.name.len()).sum::<usize>();
         all.collections.extend(counted.iter().map(CollectionDocument::from));
     }
+    caller.beside(names_bytes, move || Json(all).into_response()).await
+}
+
+async fn list_sorted(
+    caller: &HttpCaller,
+    info: &KeyspaceInfo,
+    parameters: CollectionsParameters,
+    limit: usize,
+) -> Result<Response, Problem> {
+    let scope = parameters.below.map_or(ScanScope::Keyspace, |root| ScanScope::Subtree(root.into()));
+    let prefix = Bytes::from(parameters.prefix.unwrap_or_default());
+    let cursor = parameters.cursor.map(|text| text.parse::<Cursor>()).transpose()?;
+    let mut cursor = Some(cursor.map_or_else(|| Scan::cursor_before(&prefix), |cursor| cursor.0));
+
+    let (until, mut names, mut complete) = (Instant::now() + WORK_WITHIN, Vec::<Bytes>::new(), true);
+    loop {
+        let rows_count = u32::try_from(limit - names.len()).unwrap_or(u32::MAX).min(SKIPPING_ROWS_COUNT);
+        let scan = Scan { cursor, values: false, ..Scan::new(info.id, scope.clone(), rows_count) };
+        let page = page(caller, info, None, None, DataRequest::Scan(scan)).await?;
+        complete &= page.complete;
+        cursor = match page.rows.last().filter(|_| page.cursor.is_some()) {
+            Some(last) => last.collection.starts_with(&prefix).then(|| Scan::cursor_after(&last.collection)),
+            None => page.cursor.clone(),
+        };
+        names.extend(page.rows.into_iter().map(|row| row.collection).filter(|name| name.starts_with(&prefix)));
+        names.dedup();
+        if cursor.is_none() || names.len() >= limit || caller.held.is_full() || Instant::now() >= until {
+            break;
+        }
+    }
+    let collections = names.iter().map(|name| NamedCollection { collection: Name::of(name) }).collect();
+    let all = CollectionsPage { collections, cursor: cursor.map(|cursor| Cursor(cursor).to_string()), complete };
+    let names_bytes = names.iter().map(Bytes::len).sum();
     caller.beside(names_bytes, move || Json(all).into_response()).await
 }
 
@@ -96,6 +128,8 @@ fn listing_of(parameters: CollectionsParameters) -> Result<CollectionListing, Pr
 
 /// Collections of a page, if the request sets no limit.
 const COLLECTIONS_COUNT: u32 = 100;
+/// Keys of one scan of a sorted listing. Guess: they cost little beside the search of all partitions.
+const SKIPPING_ROWS_COUNT: u32 = 32;
 /// The pages that a request has read count in its client's share until it is served.
 const READ_BYTES_MAX: usize = 4 << 20;
 /// This bounds the work on deleted rows, which no page contains.

@@ -1,4 +1,4 @@
-//! Lists a collection or a whole keyspace page by page.
+//! Lists a collection, a subtree or a whole keyspace page by page.
 //!
 //! Shape: a page is `{"rows": [records], "cursor"?, "complete"}`. A client that prefers `text/event-stream` gets `changes` instead.
 
@@ -29,15 +29,16 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         return Err(Problem::request(format!("{CONTEXT}: only a single key can be read as of a context")));
     }
 
-    let (info, collection) = scope(&caller, uri).await?;
+    let below = watch.as_ref().map_or(listing.below, |watch| watch.below);
+    let (info, scope) = scope(&caller, uri, below).await?;
     if let Some(watch) = watch {
-        return changes::watch(caller, info, collection, changes::start(watch, headers)?).await;
+        return changes::watch(caller, info, scope, changes::start(watch, headers)?).await;
     }
 
-    let ListParameters { r, level, timeout_ms, prefix, from, to, limit, cursor, reverse, keys, r#as } = listing;
+    let ListParameters { r, level, timeout_ms, prefix, from, to, limit, cursor, reverse, keys, r#as, .. } = listing;
     let scan = Scan {
         keyspace: info.id,
-        scope: collection.map_or(ScanScope::Keyspace, ScanScope::Collection),
+        scope,
         prefix: prefix.unwrap_or_default().into(),
         from: from.map(Bytes::from),
         to: to.map(Bytes::from),
@@ -57,8 +58,8 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
     respond(&caller, info.spec, r#as, page.rows, &rest).await
 }
 
-/// Returns the keyspace that a path names, and its collection if it names one.
-pub(super) async fn scope(caller: &HttpCaller, uri: &Uri) -> Result<(KeyspaceInfo, Option<Bytes>), Problem> {
+/// Returns the keyspace that a path names, and the part of it.
+pub(super) async fn scope(caller: &HttpCaller, uri: &Uri, below: bool) -> Result<(KeyspaceInfo, ScanScope), Problem> {
     let path = path(uri);
     let mut parts = path.trim_end_matches('/').split('/');
     let (Some(keyspace), collection, None) = (parts.next(), parts.next(), parts.next()) else {
@@ -69,7 +70,12 @@ pub(super) async fn scope(caller: &HttpCaller, uri: &Uri) -> Result<(KeyspaceInf
     if collection.is_some() {
         keyspaces::check_layout(&info, true)?;
     }
-    Ok((info, collection))
+    match collection {
+        Some(root) if below => Ok((info, ScanScope::Subtree(root))),
+        Some(collection) => Ok((info, ScanScope::Collection(collection))),
+        None if below => Err(Problem::request("below: name a collection")),
+        None => Ok((info, ScanScope::Keyspace)),
+    }
 }
 
 /// Sends a scan or a query that waits for `r` replies.

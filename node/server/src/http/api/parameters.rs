@@ -38,6 +38,8 @@ pub(super) struct ReadParameters {
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct QueryParameters {
+    /// Include the collections below the named one.
+    pub(super) below: bool,
     pub(super) r: Option<u8>,
     pub(super) level: Option<Level>,
     pub(super) timeout_ms: Option<u32>,
@@ -114,6 +116,8 @@ impl From<DeleteParameters> for WriteParameters {
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ListParameters {
+    /// Include the collections below the named one.
+    pub(super) below: bool,
     /// Replies to wait for.
     pub(super) r: Option<u8>,
     pub(super) level: Option<Level>,
@@ -136,8 +140,12 @@ pub(super) struct ListParameters {
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct WatchParameters {
+    /// Include the collections below the named one.
+    pub(super) below: bool,
     /// Where to continue; empty for a new watch.
     pub(super) position: String,
+    /// `false`: a new watch leaves out the current content.
+    pub(super) initial: Option<bool>,
 }
 
 /// Parameters for listing the collections of a keyspace.
@@ -145,6 +153,10 @@ pub(super) struct WatchParameters {
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct CollectionsParameters {
+    /// Only this collection and those below it.
+    pub(super) below: Option<String>,
+    /// Only the names, in the order of their bytes.
+    pub(super) sorted: bool,
     pub(super) prefix: Option<String>,
     pub(super) limit: Option<u32>,
     pub(super) cursor: Option<String>,
@@ -195,7 +207,8 @@ mod tests {
             _ => json!(WriteParameters::default()),
         };
         let of_events = path.ends_with('/').then(|| json!(WatchParameters::default()));
-        of_events.iter().chain([&defaults]).flat_map(|names| names.as_object().unwrap().keys().cloned()).collect()
+        let names = of_events.iter().chain([&defaults]).flat_map(|names| names.as_object().unwrap().keys().cloned());
+        names.filter(|name| name != "below" || path.contains("collection")).collect()
     }
 
     #[test]

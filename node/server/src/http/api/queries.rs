@@ -8,7 +8,7 @@ use axum::http::Uri;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use shoal_protocol::client::{Cursor, DataRequest, Find, Row, SCAN_LIMIT_MAX, Scan, ScanScope};
+use shoal_protocol::client::{Cursor, DataRequest, Find, Row, SCAN_LIMIT_MAX, Scan};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::query::{Aggregate, QueryForm};
 
@@ -19,8 +19,8 @@ use crate::json::document::FieldsRow;
 
 /// Responds with one page of a query.
 pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
-    let QueryParameters { r, level, timeout_ms } = parameters::read(&uri)?;
-    let (info, collection) = listing::scope(&caller, &uri).await?;
+    let QueryParameters { below, r, level, timeout_ms } = parameters::read(&uri)?;
+    let (info, scope) = listing::scope(&caller, &uri, below).await?;
     let QueryForm { query, limit, cursor, from, to, prefix, count } =
         caller.beside(body.len(), move || read(&body)).await??;
 
@@ -28,7 +28,7 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     let cursor = cursor.map_err(|_| bad("cursor", "it is damaged; pass the cursor of the previous page unchanged"))?;
     let scan = Scan {
         keyspace: info.id,
-        scope: collection.map_or(ScanScope::Keyspace, ScanScope::Collection),
+        scope,
         prefix: prefix.unwrap_or_default().into(),
         from: from.map(Bytes::from),
         to: to.map(Bytes::from),

@@ -290,7 +290,7 @@ impl FeedReading<'_> {
         self.bytes += key.as_bytes().len();
         match content {
             FeedContent::Keys { .. } => self.page.rows.push(FeedRow { key, lsn, object: Bytes::new() }),
-            FeedContent::Watched { scope } if !key.scopes().contains(&&scope[..]) => {}
+            FeedContent::Watched { scope } if !key.is_in(scope) => {}
             FeedContent::Watched { .. } | FeedContent::Objects => self.take_row(key, lsn)?,
         }
         Ok(true)
@@ -305,7 +305,7 @@ impl FeedReading<'_> {
                 row_key(entry, sealed).filter(|key| key.partition() == partition)
             });
             if let FeedContent::Watched { scope } = content {
-                keys.retain(|key| key.scopes().contains(&&scope[..]));
+                keys.retain(|key| key.is_in(scope));
             }
             keys
         });

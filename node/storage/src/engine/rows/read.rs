@@ -11,7 +11,7 @@ use shoal_protocol::object::Object;
 
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::failed;
-use crate::key::{RowKey, encode_partition, successor};
+use crate::key::{RowKey, RowRange, encode_partition, successor};
 use crate::memtable::flush_debt::flush_debt;
 use crate::row::{Row, SealedKind};
 use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
@@ -58,12 +58,22 @@ impl Snapshot {
 
     pub(crate) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
         let mut page = ScannedRows { id: request.id, rows: Vec::new(), suspect: None, finished: true, at: self.at };
-        if request.range.is_empty() {
-            return Ok(page);
+        let mut parts = request.range.parts().into_iter();
+        while page.finished
+            && let Some(part) = if request.reverse { parts.next_back() } else { parts.next() }
+        {
+            self.scan_part(request, &part, &mut page)?;
         }
+        Ok(page)
+    }
+
+    /// Adds the rows of a contiguous range to a page.
+    fn scan_part(&self, request: &ScanRequest, range: &RowRange, page: &mut ScannedRows) -> Result<(), StoreFailure> {
+        let bytes_of = |row: &ScannedRow| row.object.as_ref().map_or(0, |(object, _)| object.len());
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
-            (request.range.from.as_ref().map(|b| &b[..]), request.range.to.as_ref().map(|b| &b[..]));
-        let (start, mut bytes) = (if request.reverse { bounds.1 } else { bounds.0 }, 0);
+            (range.from.as_ref().map(|b| &b[..]), range.to.as_ref().map(|b| &b[..]));
+        let start = if request.reverse { bounds.1 } else { bounds.0 };
+        let mut bytes: usize = page.rows.iter().map(bytes_of).sum();
         let (end, mut ahead) = (if request.reverse { bounds.0 } else { bounds.1 }, self.read_ahead());
         let mut arena = Arena::default();
         let stray =
@@ -71,7 +81,7 @@ impl Snapshot {
                 if !RangeBounds::<[u8]>::contains(&bounds, key) {
                     return Ok(false);
                 }
-                let Some(key) = RowKey::decode(key).filter(|key| request.range.accepts(key)) else { return Ok(true) };
+                let Some(key) = RowKey::decode(key).filter(|key| range.accepts(key)) else { return Ok(true) };
                 page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
                 if page.finished {
                     let (count, reverse) = (request.rows_max - page.rows.len(), request.reverse);
@@ -81,7 +91,7 @@ impl Snapshot {
                         RowsLeft { count, reverse, ..RowsLeft::of_bytes(request.bytes_max - bytes) },
                     );
                     let row = self.scan_row(key, value, &mut arena)?;
-                    bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
+                    bytes += bytes_of(&row);
                     page.rows.push(row);
                 }
                 Ok(page.finished)
@@ -92,8 +102,9 @@ impl Snapshot {
             Some(last) => (bounds.0, last),
             None => bounds,
         };
-        page.suspect = stray.or_else(|| self.quarantine_between(covered.0, covered.1));
-        Ok(page)
+        let suspect = stray.or_else(|| self.quarantine_between(covered.0, covered.1));
+        page.suspect = page.suspect.take().or(suspect);
+        Ok(())
     }
 
     /// Returns the first key of a span in quarantine that reaches between these bounds.

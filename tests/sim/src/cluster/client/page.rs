@@ -103,8 +103,10 @@ impl Floors {
             let class = history.space_of(*key).spec.class;
             let wanted = match &scan.scope {
                 ScanScope::Collection(_) => true,
-                ScanScope::Partition(index) => history.keys[*key].place.partition(class).index == *index,
-                ScanScope::Keyspace => true,
+                ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => {
+                    history.keys[*key].place.partition(class).index == *index
+                }
+                ScanScope::Keyspace | ScanScope::Subtree(_) => true,
             };
             if wanted && !seen.contains(key) && is_live(history, *key, self.r) {
                 world.find("scan", format!("{:?} is missing, {:?}", history.keys[*key].place, floor.context));

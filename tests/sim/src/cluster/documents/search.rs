@@ -31,7 +31,9 @@ impl Search {
     pub(super) fn draw(dice: &mut Dice, document: &Document) -> Self {
         let Place { keyspace, collection, .. } = document.place.clone();
         let scan = if document.spec.layout == KeyspaceLayout::Key || dice.percent(4) {
-            Scan::new(keyspace, ScanScope::Keyspace, dice.pick(&[3, 6, 100]))
+            let limit = dice.pick(&[3, 6, 100]);
+            let is_subtree = collection == "room" && limit == 3;
+            Scan::new(keyspace, if is_subtree { ScanScope::Subtree(collection) } else { ScanScope::Keyspace }, limit)
         } else {
             Scan::new(keyspace, ScanScope::Collection(collection), dice.pick(&[1, 1, 2, 3, 100]))
         };
@@ -72,8 +74,10 @@ impl Search {
 
     fn covers(&self, place: &Place) -> bool {
         let Scan { keyspace, scope, prefix, from, to, .. } = &self.scan;
+        let root = place.collection.split(|byte| *byte == b':').next().map(Bytes::copy_from_slice).unwrap_or_default();
         place.keyspace == *keyspace
-            && [ScanScope::Keyspace, ScanScope::Collection(place.collection.clone())].contains(scope)
+            && [ScanScope::Keyspace, ScanScope::Subtree(root), ScanScope::Collection(place.collection.clone())]
+                .contains(scope)
             && place.key.starts_with(prefix)
             && from.iter().all(|from| place.key >= from)
             && to.iter().all(|to| place.key < to)

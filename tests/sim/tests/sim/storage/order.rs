@@ -149,6 +149,7 @@ impl World {
             from: None,
             to: None,
             summarize: None,
+            subtree: None,
         };
         let expected = self.history.applied.iter().map(|applied| applied.key.clone()).filter(|key| covers(&scan, key));
         let walk = Walk { expected: expected.collect(), scan, rows: Vec::new() };

@@ -70,8 +70,14 @@ fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     rig.settle();
     // A watch that waits would not read an empty feed.
-    let request =
-        NewWatch { partition: partition(), place: &key(0).place(), after: Lsn(0), tenant: None, waits: false };
+    let request = NewWatch {
+        partition: partition(),
+        place: &key(0).place(),
+        below: false,
+        after: Lsn(0),
+        tenant: None,
+        waits: false,
+    };
     let watch = rig.store.watch(request, &mut rig.out);
     let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
     assert!(matches!(before_the_commit[..], [StoreDone::FeedRead { .. }]));

@@ -182,5 +182,5 @@ fn many_old_watches_read_only_a_few_pages_at_a_time() {
 }
 
 fn request(place: &Place, after: Lsn) -> NewWatch<'_> {
-    NewWatch { partition: partition(), place, after, tenant: None, waits: true }
+    NewWatch { partition: partition(), place, below: false, after, tenant: None, waits: true }
 }

@@ -48,6 +48,19 @@ impl Snapshot {
             }
         }
 
+        let mut suspect: Option<Vec<u8>> = None;
+        request.find_collections::<StoreFailure>(|from| {
+            let mut first: Option<Vec<u8>> = None;
+            suspect = Search::ascending(SealedKind::Index, from).run(&self.indexes, |entry, _| {
+                first = Some(entry.to_vec());
+                Ok(false)
+            })?;
+            Ok(first.filter(|_| suspect.is_none()))
+        })?;
+        if let Some(stray) = suspect {
+            return Ok(Err(LookupError::Stray(stray)));
+        }
+
         // The wild rows come first, because their entries would follow the header.
         for (ranges, page) in request.searches.iter_mut().rev() {
             for range in ranges.iter() {

@@ -76,7 +76,7 @@ impl World {
 
     /// Compares the pages of a scan with the table of rows.
     pub(super) fn check_scan(&self, reverse: bool) {
-        let range = RowRange { keyspace: LWW, from: Unbounded, to: Unbounded, key_prefix: Bytes::new() };
+        let range = RowRange { keyspace: LWW, from: Unbounded, to: Unbounded, key_prefix: Bytes::new(), subtree: None };
         let mut request = ScanRequest { id: ScanId(1), range, reverse, rows_max: 3, bytes_max: 400 };
         let mut found = Vec::new();
 

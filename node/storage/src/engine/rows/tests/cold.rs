@@ -98,7 +98,13 @@ impl World {
     }
 
     fn scan_page(&self, reverse: bool, rows_max: usize) {
-        let range = RowRange { keyspace: keyspace(false), from: Unbounded, to: Unbounded, key_prefix: Bytes::new() };
+        let range = RowRange {
+            keyspace: keyspace(false),
+            from: Unbounded,
+            to: Unbounded,
+            key_prefix: Bytes::new(),
+            subtree: None,
+        };
         let request = ScanRequest { id: ScanId(0), range, reverse, rows_max, bytes_max: 1 << 20 };
         assert_eq!(self.reader().scan(&request).unwrap().rows.len(), rows_max);
     }

@@ -62,7 +62,7 @@ impl World {
     /// Returns whether a scan of just this row says that there is none.
     fn is_absent_in_scan(&self, row: usize, reverse: bool) -> bool {
         let bound = Bound::Included(Bytes::copy_from_slice(row_key(row).as_bytes()));
-        let range = RowRange { keyspace: LWW, from: bound.clone(), to: bound, key_prefix: Bytes::new() };
+        let range = RowRange { keyspace: LWW, from: bound.clone(), to: bound, key_prefix: Bytes::new(), subtree: None };
         let page = self.reader().scan(&ScanRequest { id: ScanId(1), range, reverse, rows_max: 9, bytes_max: 999 });
         page.is_ok_and(|page| page.rows.is_empty() && page.suspect.is_none())
     }

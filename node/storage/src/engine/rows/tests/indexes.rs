@@ -1,6 +1,7 @@
 //! Indexes: their check in random histories, and single cases with a store in front of the file.
 
 mod building;
+mod subtrees;
 mod verifying;
 
 use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup, WILD_COUNT_MAX};
@@ -197,6 +198,7 @@ pub(super) fn lookup(across: bool) -> PeerLookup {
         ranges: vec![LookupRange::default()],
         reverse: false,
         entries_max: 20,
+        below: false,
     }
 }
 

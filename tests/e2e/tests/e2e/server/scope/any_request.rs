@@ -106,12 +106,15 @@ impl Inventory {
 
     fn scans(&self) -> impl Strategy<Value = Scan> + use<> {
         let position = self.places().prop_map(|place| codec::encode(&(place.collection, place.key)).freeze());
-        let flags = any::<(bool, bool)>();
+        let flags = (any::<bool>(), any::<bool>(), prop::bool::weighted(0.2));
         (self.places(), prop::option::of(tampered(position)), prop::bool::weighted(0.2), flags).prop_map(
-            |(place, cursor, is_whole, (reverse, values))| {
+            |(place, cursor, is_whole, (reverse, values, below))| {
                 let (keyspace, partition) = (place.keyspace, place.partition(CLASS).index);
-                let scope =
-                    if is_whole { ScanScope::Partition(partition) } else { ScanScope::Collection(place.collection) };
+                let scope = match (is_whole, below) {
+                    (true, _) => ScanScope::in_partition(below.then_some(place.collection), partition),
+                    (false, true) => ScanScope::Subtree(place.collection),
+                    (false, false) => ScanScope::Collection(place.collection),
+                };
                 Scan {
                     keyspace,
                     scope,
