@@ -203,7 +203,7 @@ class Queries:
         """Creates an index of one to four fields, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
 
         `["state", "placed"]` is for queries that name one `state`, and sort or filter by `placed`.
-        The index serves queries of each collection or subtree at or below `address`, or with `across` those of the whole keyspace. The default
+        It serves queries of each collection or subtree at or below `address`, or with `across` those of the whole keyspace. The default
         `name` is made from the collection and the paths. With `wait` the call returns when the index is built, however long that takes.
         """
         paths = [paths] if isinstance(paths, str) else paths

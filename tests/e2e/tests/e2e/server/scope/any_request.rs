@@ -63,7 +63,8 @@ impl Inventory {
         for keyspace in keyspaces {
             let whole = (place(keyspace, &Bytes::new(), ""), Some(partition(&OWN.into())));
             let parts = collections.iter().flat_map(|name| ["", "k"].map(|key| (place(keyspace, name, key), None)));
-            for (place, partition) in parts.chain([whole]) {
+            let subtree = (place(keyspace, &OWN.into(), ""), whole.1);
+            for (place, partition) in parts.chain([whole, subtree]) {
                 let watch = Watch { partition, ..Watch::new(place, None) };
                 let response = send_request(operator, ClientRequest::Data(DataRequest::Watch(watch.clone()))).await;
                 let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?}") };
