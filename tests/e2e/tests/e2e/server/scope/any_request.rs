@@ -63,7 +63,8 @@ impl Inventory {
         for keyspace in keyspaces {
             let whole = (place(keyspace, &Bytes::new(), ""), Some(partition(&OWN.into())));
             let parts = collections.iter().flat_map(|name| ["", "k"].map(|key| (place(keyspace, name, key), None)));
-            for (place, partition) in parts.chain([whole]) {
+            let subtree = (place(keyspace, &OWN.into(), ""), whole.1);
+            for (place, partition) in parts.chain([whole, subtree]) {
                 let watch = Watch { partition, ..Watch::new(place, None) };
                 let response = send_request(operator, ClientRequest::Data(DataRequest::Watch(watch.clone()))).await;
                 let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?}") };
@@ -106,12 +107,15 @@ impl Inventory {
 
     fn scans(&self) -> impl Strategy<Value = Scan> + use<> {
         let position = self.places().prop_map(|place| codec::encode(&(place.collection, place.key)).freeze());
-        let flags = any::<(bool, bool)>();
+        let flags = (any::<bool>(), any::<bool>(), prop::bool::weighted(0.2));
         (self.places(), prop::option::of(tampered(position)), prop::bool::weighted(0.2), flags).prop_map(
-            |(place, cursor, is_whole, (reverse, values))| {
+            |(place, cursor, is_whole, (reverse, values, below))| {
                 let (keyspace, partition) = (place.keyspace, place.partition(CLASS).index);
-                let scope =
-                    if is_whole { ScanScope::Partition(partition) } else { ScanScope::Collection(place.collection) };
+                let scope = match (is_whole, below) {
+                    (true, _) => ScanScope::in_partition(below.then_some(place.collection), partition),
+                    (false, true) => ScanScope::Subtree(place.collection),
+                    (false, false) => ScanScope::Collection(place.collection),
+                };
                 Scan {
                     keyspace,
                     scope,
