@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Actor, NodeId, Partition};
+use crate::id::{Actor, KeyspaceId, NodeId, Partition};
 use crate::object::Digest;
 use crate::time::Day;
 
@@ -76,6 +76,34 @@ pub struct RepairReport {
     pub rate_override: RateOverride,
     /// Its unreadable rows that are not repaired yet.
     pub damaged_rows: u64,
+    /// What it holds and has served.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[serde(default)]
+    pub totals: NodeTotals,
+}
+
+/// One node's part of the totals of the cluster. Rows count once they have left the memtable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeTotals {
+    /// Reads of single keys that it has coordinated.
+    pub reads_count: u64,
+    /// Writes of single keys that it has coordinated.
+    pub writes_count: u64,
+    /// Stored bytes of all its rows.
+    pub bytes: u64,
+    /// Its rows of at most 256 keyspaces. All nodes choose the same ones.
+    pub keyspaces: Vec<(KeyspaceId, KeyspaceRows)>,
+}
+
+/// The rows of one keyspace on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyspaceRows {
+    /// Rows with content.
+    pub live_count: u64,
+    /// Stored bytes, after compression.
+    pub bytes: u64,
+    /// The partitions that the node owns under the target layout.
+    pub partitions_count: u16,
 }
 
 /// The anti-entropy exchange of a partition with another holder.

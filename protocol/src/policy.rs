@@ -7,8 +7,10 @@
 //! Source: docs/design/login.md.
 //! Invariants: rights depend on addresses, never on values. A collection belongs to at most one group.
 
+mod check;
 mod file;
 mod identity;
+mod profile;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -18,8 +20,10 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use self::check::{AccessCheck, ExplainedVerdict};
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
 pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
+pub use self::profile::Profile;
 pub(crate) use self::template::{Bindings, Template};
 use crate::access::{Grant, GroupStanding, TenantLimits};
 use crate::address::KeyspaceName;
@@ -167,7 +171,7 @@ pub fn issuer_tenant(issuer: &str) -> String {
     format!("{ISSUER_TENANT_PREFIX}{issuer}")
 }
 
-/// The consistent keyspace that holds the groups.
+/// The consistent keyspace that holds the groups, and the profiles of users.
 pub const ACCESS_KEYSPACE: &str = "access";
 /// The role that administers a group. Every kind has it.
 pub const ADMIN_ROLE: &str = "admin";

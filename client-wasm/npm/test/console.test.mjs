@@ -370,7 +370,7 @@ test('collections are listed with their sizes, also from short responses', async
   const path = '/v1/keyspaces/app/collections';
   const collections = [{ collection: 'events', keys: 1e6, bytes: 3e9 }, { collection: 'settings', keys: 1, bytes: 40 }];
   const part = (request) => (request.url().includes('cursor=') ? { collections: [collections[1]] } : { collections: [collections[0]], cursor: 'more' });
-  const page = await tab(t, 'data/app', { responses: { [path]: (request) => ({ json: { ...part(request), complete: true } }) } });
+  const page = await tab(t, 'data/app?sizes=true', { responses: { [path]: (request) => ({ json: { ...part(request), complete: true } }) } });
   await sees(page, '1,000,000');
   await sees(page, /^2 collections$/);
   await pictures(page, 'collections');

@@ -132,6 +132,13 @@ impl PresentedCredentials {
         Self { shown: Arc::new(shown), session: None }
     }
 
+    /// Creates credentials for a request that the node makes itself. They need no verification, and enter no cache.
+    pub(crate) fn of(principal: Principal) -> Self {
+        let credentials = Self::new(None, true, None);
+        let _ = credentials.shown.verdict.set(Ok(Arc::new(principal)));
+        credentials
+    }
+
     /// Returns the client's address, if it is known.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.shown.address

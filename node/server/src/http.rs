@@ -145,6 +145,7 @@ impl HttpServer {
             limit: ConnectionLimit::new(connections_max),
             measured: Arc::new(measured),
             history: Arc::default(),
+            profiles: Arc::default(),
         };
         let limit = ConnectionLimit::new(connections_max);
         let sockets = Arc::new(Semaphore::new((open_files_max() / 5 * 4).min(Semaphore::MAX_PERMITS)));

@@ -6,12 +6,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::Serialize;
 use serde_json::json;
-use shoal_client::{Client, KeyspaceLayout, KeyspaceName};
-use shoal_protocol::access::{Action, Grant, GroupStanding, Right, Rights, Verdict};
-use shoal_protocol::address::decode_part;
-use shoal_protocol::policy::{GroupId, PUBLIC_ROLE, Policy, PolicyError};
+use shoal_client::Client;
+use shoal_protocol::access::Rights;
+use shoal_protocol::policy::{AccessCheck, ExplainedVerdict, PUBLIC_ROLE, Policy, PolicyError, UserId};
 use shoal_server::auth::jwks;
 
 use crate::connection::Connect;
@@ -27,22 +25,15 @@ pub(crate) enum Command {
     },
     /// Print the policy of the cluster, in the form that `apply` reads.
     Show,
-    /// Validate a file without a cluster, or explain what a token may do at an address.
+    /// Validate a file without a cluster, or explain what a user or a token may do at an address.
     Check {
-        /// A policy file. With an address: a token, `-` to read it from standard input, or `anonymous`.
-        #[arg(value_name = "FILE|TOKEN")]
+        /// A policy file. With an address: a user's id, a token, `-` to read it from standard input, or `anonymous`.
+        #[arg(value_name = "FILE|USER|TOKEN")]
         subject: String,
         /// A keyspace, a collection or a key.
         #[arg(value_name = "ADDRESS")]
         address: Option<String>,
     },
-}
-
-/// The verdict on one right at an address.
-#[derive(Serialize)]
-struct ExplainedVerdict {
-    allowed: bool,
-    reason: String,
 }
 
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -120,110 +111,55 @@ fn consequences(before: &Policy, after: &Policy) -> Vec<String> {
     all
 }
 
-async fn check(token: &str, address: &str, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+async fn check(subject: &str, address: &str, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
-    let rights = rights_of(token, &Arc::new(client.policy().await?), connect).await?;
+    let (rights, notes) = rights_of(subject, &client, connect).await?;
+    let caller = rights.describe();
 
-    let mut parts = address.trim_end_matches('/').split('/');
-    let keyspace = &KeyspaceName::new(parts.next().unwrap_or_default())?;
-    let collection = match client.show_keyspace(keyspace.as_str()).await?.spec.layout {
-        KeyspaceLayout::Collection => parts.next().map(decode_part),
-        KeyspaceLayout::Key => None,
+    let (keyspace, path) = address.split_once('/').unwrap_or((address, ""));
+    let info = client.show_keyspace(keyspace).await?;
+    let check = AccessCheck::new(rights, info.name, info.spec, path).map_err(Failure::usage)?;
+    let row = match check.group() {
+        Some((_, id)) => match client.show_group(id).await {
+            Err(error) if error.code() == "not_found" => None,
+            found => Some(found?),
+        },
+        None => None,
     };
-    let key = parts.next().map(decode_part);
-    if parts.next().is_some() {
-        return Err(Failure::usage(format_args!("`{address}` has too many parts for its keyspace")));
-    }
-    let action = |right| Action { right, keyspace, collection: collection.as_deref(), key: key.as_deref() };
-    let read = explain(&client, &rights, action(Right::Read)).await?;
-    let delete = explain(&client, &rights, action(Right::Delete)).await?;
-    let write = explain(&client, &rights, action(Right::Write)).await?;
+    let verdicts = check.verdicts(row.as_ref());
 
     if out.is_json() {
-        let caller = shoal_server::json::reports::caller(&rights.describe());
-        return out.document(&json!({ "caller": caller, "read": read, "delete": delete, "write": write }));
+        let caller = shoal_server::json::reports::caller(&caller);
+        return out.document(&json!({ "caller": caller, "verdicts": verdicts, "notes": notes }));
     }
-    if let Some(user) = rights.user() {
+    for text in notes {
+        note(format_args!("note: {text}"));
+    }
+    if let Some(user) = caller.user.filter(|user| !user.issuer.is_empty()) {
         out.line(format_args!("user    {} of the issuer `{}`", user.id, user.issuer))?;
-        out.line(format_args!("e-mail  {}", user.email.as_deref().unwrap_or("none that is verified")))?;
+        out.line(format_args!("e-mail  {}", user.email.as_deref().unwrap_or("none that is verified").escape_debug()))?;
     }
-    rights.describe().grants.iter().try_for_each(|grant| out.line(format_args!("grant   {grant}")))?;
-    [("read", read), ("delete", delete), ("write", write)].iter().try_for_each(
-        |(right, ExplainedVerdict { allowed, reason })| {
-            out.line(format_args!("{right:8}{}: {reason}", if *allowed { "allowed" } else { "refused" }))
-        },
-    )
+    caller.grants.iter().try_for_each(|grant| out.line(format_args!("grant   {grant}")))?;
+    verdicts.iter().try_for_each(|ExplainedVerdict { right, allowed, reason }| {
+        out.line(format_args!("{right:8}{}: {reason}", if *allowed { "allowed" } else { "refused" }))
+    })
 }
 
-async fn rights_of(token: &str, policy: &Arc<Policy>, connect: &Connect) -> Result<Rights, Failure> {
-    let token = match token {
-        "anonymous" => return Ok(Rights::anonymous(policy)),
+/// Returns the rights of a user or a token, with notes on what they leave out.
+async fn rights_of(subject: &str, client: &Client, connect: &Connect) -> Result<(Rights, Vec<String>), Failure> {
+    let policy = &Arc::new(client.policy().await?);
+    if let Ok(id) = subject.parse::<UserId>() {
+        let (presumed, notes) = policy.presume(id, &client.profile(id).await?);
+        return Ok((Rights::under(policy, presumed), notes));
+    }
+
+    let token = match subject {
+        "anonymous" => return Ok((Rights::anonymous(policy), Vec::new())),
         "-" => std::io::read_to_string(std::io::stdin()).map_err(|error| Failure::file(Path::new("-"), &error))?,
         token => token.into(),
     };
     let client = connect.open_with_token(token.trim()).await;
     let client = client.map_err(|failure| failure.hint("this is the response to the token that was to be checked"))?;
     let caller = client.caller().await?;
-    Ok(if caller.user.is_some() { Rights::under(policy, caller) } else { Rights::of(&caller.grants) })
-}
-
-async fn explain(client: &Client, rights: &Rights, action: Action<'_>) -> Result<ExplainedVerdict, Failure> {
-    let allowing = |rights: &Rights| rights.describe().grants.into_iter().find(|grant| grant.allows(action));
-    let Verdict::DependsOn { kind, group } = rights.decide(action) else {
-        let grant = allowing(rights);
-        let reason = grant.as_ref().map_or_else(|| why_forbidden(rights, action), |grant| format!("by `{grant}`"));
-        return Ok(ExplainedVerdict { allowed: grant.is_some(), reason });
-    };
-    let Some((role, is_public)) = standing_in(client, rights, kind, group).await? else {
-        return Ok(ExplainedVerdict { allowed: false, reason: format!("the {kind} {group} does not exist") });
-    };
-
-    let grant_with =
-        |role, is_public| allowing(&rights.with_groups([(kind, group, GroupStanding { role, is_public })]));
-    let grant = grant_with(role.as_deref(), is_public);
-    let cause = grant.as_ref().map(|grant| format!("by `{grant}`")).unwrap_or_else(|| {
-        let enough = roles(rights, kind).filter(|role| grant_with(Some(role), *role == PUBLIC_ROLE).is_some());
-        format!("it needs the role {}", enough.collect::<Vec<_>>().join(" or "))
-    });
-    let member = role.as_ref().map_or_else(|| "no role".into(), |role| format!("the role {role}"));
-    let visibility = if is_public { "published" } else { "private" };
-    let reason = format!("{cause}; the caller has {member} in the {visibility} {kind} {group}");
-    Ok(ExplainedVerdict { allowed: grant.is_some(), reason })
-}
-
-/// Explains a refusal that no group could change, and names a grant that fails only for its `keys=`.
-fn why_forbidden(rights: &Rights, action: Action<'_>) -> String {
-    let read = Action { right: Right::Read, ..action };
-    let widest = if let Verdict::DependsOn { kind, group } = rights.decide(read) {
-        rights.with_groups(
-            roles(rights, kind).map(|role| (kind, group, GroupStanding { role: Some(role), is_public: false })),
-        )
-    } else {
-        rights.clone()
-    };
-    let is_near = |grant: &&Grant| grant.keys().is_some() && grant.allows(read);
-    match widest.describe().grants.iter().find(is_near) {
-        Some(grant) => format!("`{grant}` covers only the keys with that prefix, in exactly that collection"),
-        None => "no grant covers this address, in any role that the caller can have".into(),
-    }
-}
-
-fn roles<'a>(rights: &'a Rights, kind: &str) -> impl Iterator<Item = &'a str> {
-    let roles = rights.policy().and_then(|policy| policy.file().group.get(kind));
-    roles.into_iter().flatten().map(|(role, _)| role.as_str())
-}
-
-/// Returns the caller's role in a group, and whether the group is published; `None` if there is no such group.
-async fn standing_in(
-    client: &Client,
-    rights: &Rights,
-    kind: &str,
-    group: GroupId,
-) -> Result<Option<(Option<String>, bool)>, Failure> {
-    let row = match client.show_group(group).await {
-        Err(error) if error.code() == "not_found" => return Ok(None),
-        found => found?,
-    };
-    let role = rights.user().and_then(|user| row.role_of(user.id)).map(String::from);
-    Ok((row.kind == kind && !row.is_deleted).then_some((role, row.is_public)))
+    Ok((if caller.user.is_some() { Rights::under(policy, caller) } else { Rights::of(&caller.grants) }, Vec::new()))
 }

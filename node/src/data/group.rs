@@ -5,8 +5,9 @@
 use futures_util::StreamExt;
 use serde_json::json;
 use shoal_client::{Client, View};
+use shoal_protocol::access::is_formatting;
 use shoal_protocol::group::{AccessRow, Group, GroupChange, InvitationId};
-use shoal_protocol::policy::{ACCESS_KEYSPACE, GroupId, UserId};
+use shoal_protocol::policy::{ACCESS_KEYSPACE, GroupId, Profile, UserId};
 use shoal_server::json::reports::group;
 
 use super::rows::complete;
@@ -95,7 +96,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     let client = connect.open().await?;
     let (id, change) = match command {
         Command::List { user } => return list(&client, user, out).await,
-        Command::Show(ChosenGroup { group }) => return show(group, &client.show_group(group).await?, out),
+        Command::Show(ChosenGroup { group }) => return show(&client, group, out).await,
         Command::Purge(chosen) => return purge(&client, &chosen, out).await,
         Command::Invite { group, role, email } => {
             let secret = client.invite(group, &role, email.as_deref()).await?;
@@ -140,20 +141,39 @@ async fn list(client: &Client, user: Option<UserId>, out: &mut Output) -> Result
     complete(rows.is_complete(), false, out)
 }
 
-fn show(id: GroupId, group: &Group, out: &mut Output) -> Result<(), Failure> {
+async fn show(client: &Client, id: GroupId, out: &mut Output) -> Result<(), Failure> {
+    let group = &client.show_group(id).await?;
     if out.is_json() {
         return out.document(&group::document(id, group, None));
     }
     out.line(format_args!("{} {id}, {}", group.kind, state(group)))?;
 
     let inviter = |user: Option<UserId>| user.map_or_else(|| "-".into(), |user| user.to_string());
-    let mut table = vec![["TYPE", "ID", "ROLE", "INVITER", "EMAIL"].map(str::to_owned).to_vec()];
+    let mut table = vec![["TYPE", "ID", "ROLE", "INVITER", "EMAIL", "NAME"].map(str::to_owned).to_vec()];
+    let shown = |text: Option<String>| text.map_or_else(|| "-".into(), |text| text.replace(is_formatting, ""));
+    // The token of a user shows the group, but no profiles.
+    let has_profiles = client.caller().await?.user.is_none();
     for (user, member) in &group.members {
-        table.push(vec!["member".into(), user.to_string(), member.role.clone(), inviter(member.inviter), "-".into()]);
+        let Profile { email, name, .. } = if has_profiles { client.profile(*user).await? } else { Profile::default() };
+        table.push(vec![
+            "member".into(),
+            user.to_string(),
+            member.role.clone(),
+            inviter(member.inviter),
+            shown(email),
+            shown(name),
+        ]);
     }
     for (id, open) in &group.invitations {
         let email = open.email.as_deref().unwrap_or("-").escape_debug().to_string();
-        table.push(vec!["invitation".into(), id.to_string(), open.role.clone(), inviter(open.inviter), email]);
+        table.push(vec![
+            "invitation".into(),
+            id.to_string(),
+            open.role.clone(),
+            inviter(open.inviter),
+            email,
+            "-".into(),
+        ]);
     }
     out.table(&table)
 }

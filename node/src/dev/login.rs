@@ -147,12 +147,12 @@ impl DevLogin {
                 let ticket = Ticket { issuer, name: "shoal dev".into(), ..Ticket::default() };
                 let tokens = self.provider.tokens(ticket, 3_600).map_err(Failure::usage)?;
                 let (url, token) =
-                    (format!("http://{address}/v1/me"), tokens["access_token"].as_str().unwrap_or_default());
+                    (format!("http://{address}/v1/keyspaces"), tokens["access_token"].as_str().unwrap_or_default());
                 while !request(Method::GET, &url)?
                     .bearer_auth(token)
                     .send()
                     .await
-                    .is_ok_and(|me| me.status().is_success())
+                    .is_ok_and(|response| response.status().is_success())
                 {
                     sleep(POLL_EVERY).await;
                 }

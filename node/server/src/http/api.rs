@@ -9,6 +9,7 @@
 //! Invariant: every error is a `Problem` with a code from docs/errors.md.
 
 mod accept;
+mod access;
 mod actions;
 mod batch;
 mod changes;
@@ -24,12 +25,14 @@ mod listing;
 mod me;
 mod operation;
 mod parameters;
+mod policy;
 mod queries;
 mod quotas;
 mod sessions;
 mod target;
 mod transaction;
 mod unsupported;
+mod users;
 mod value;
 
 use std::borrow::Cow;
@@ -57,6 +60,7 @@ pub use actions::{JsonAction, JsonTransaction};
 use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
+pub(super) use me::RecentProfiles;
 use parameters::{DeleteParameters, ReadParameters, Representation, WriteParameters};
 use sessions::WriteNumber;
 use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
@@ -144,7 +148,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/keyspaces/{name}/indexes/{index}", get(indexes::show)),
         ("put", "/v1/keyspaces/{name}/indexes/{index}", put(indexes::create)),
         ("delete", "/v1/keyspaces/{name}/indexes/{index}", delete(indexes::drop_one)),
-        ("get", "/v1/groups", get(groups::mine)),
+        ("get", "/v1/groups", get(groups::list)),
         ("post", "/v1/groups", post(groups::create)),
         ("get", "/v1/groups/{group}", get(groups::show)),
         ("patch", "/v1/groups/{group}", patch(groups::publish)),
@@ -154,6 +158,12 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("post", "/v1/groups/{group}/members", post(groups::accept)),
         ("put", "/v1/groups/{group}/members/{user}", put(groups::set_role)),
         ("delete", "/v1/groups/{group}/members/{user}", delete(groups::remove)),
+        ("get", USERS, get(users::list)),
+        ("get", "/v1/users/{user}", get(users::show)),
+        ("delete", "/v1/users/{user}", delete(users::delete)),
+        ("get", "/v1/policy", get(policy::show)),
+        ("post", "/v1/policy/check", post(policy::check)),
+        ("get", "/v1/totals", get(cluster::totals)),
         ("get", "/v1/quotas", get(quotas::list)),
         ("patch", "/v1/quotas", patch(quotas::change)),
         ("get", "/v1/status", get(cluster::status)),
@@ -282,6 +292,7 @@ const JSON: &str = "application/json";
 const DATA: &str = "/v1/data/";
 const QUERY: &str = "/v1/query/";
 const GROUPS: &str = "/v1/groups";
+const USERS: &str = "/v1/users";
 const BATCH: &str = "/v1/batch";
 const TRANSACTION: &str = "/v1/transaction";
 /// Written by hand. A test compares it with `table`.

@@ -11,7 +11,8 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use shoal_core::admission::Account;
-use shoal_protocol::access::Right;
+use shoal_core::node::Principal;
+use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
     AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest,
@@ -61,6 +62,23 @@ impl HttpCaller {
         Self { site: Arc::clone(&self.site), credentials, name: self.name.clone(), held: self.held.clone() }
     }
 
+    /// Returns the caller's identity, once a request has shown it.
+    pub(super) fn principal(&self) -> Option<&Principal> {
+        self.credentials.principal()
+    }
+
+    /// Returns a caller for what the node does on this one's behalf, and at its cost; `None` if it is not authenticated yet.
+    /// The client must not choose these requests.
+    pub(super) fn with_all_rights(&self) -> Option<Self> {
+        let credentials = PresentedCredentials::of(Principal { rights: Rights::ALL, ..self.principal()?.clone() });
+        Some(Self {
+            site: Arc::clone(&self.site),
+            credentials,
+            name: self.name.clone(),
+            held: RequestMemory::default(),
+        })
+    }
+
     /// Returns the key under which this caller waits for a slot in `FairSlots`.
     pub(super) fn client(&self) -> ClientKey {
         self.credentials.holder()
@@ -106,7 +124,7 @@ impl HttpCaller {
         let is_report = matches!(
             request,
             ClientRequest::Cluster(_)
-                | ClientRequest::Access(AccessRequest::Caller)
+                | ClientRequest::Access(AccessRequest::Caller | AccessRequest::Policy)
                 | ClientRequest::Keyspace(KeyspaceRequest::List | KeyspaceRequest::Indexes { .. })
         ) && !may_write(&request);
         let no_response = if may_write(&request) {
@@ -177,7 +195,7 @@ fn may_write(request: &ClientRequest) -> bool {
                     | ClusterRequest::Quotas(QuotaRequest::Set { .. })
             )
         }
-        ClientRequest::Access(AccessRequest::Caller) => false,
+        ClientRequest::Access(AccessRequest::Caller | AccessRequest::Policy) => false,
         ClientRequest::Access(AccessRequest::Group(request)) => request.is_write(),
         ClientRequest::Transaction(transaction) => !transaction.is_read_only(),
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,

@@ -1,5 +1,5 @@
-//! The console: a page that shows the state of the cluster, and shows and edits its data. It uses the JSON API, so it
-//! can do what its token allows and no more. Its files are part of the program.
+//! The console: a page that shows the state of the cluster, and shows and edits its data and groups. It uses the
+//! JSON API, so it can do what its token allows and no more. Its files are part of the program.
 
 use std::sync::Arc;
 
@@ -35,6 +35,7 @@ macro_rules! texts {
 
 /// The files by name. The runbooks are links to those in `docs`, so that they can be read without the internet.
 const FILES: &[(&str, &str)] = texts![
+    "access.js",
     "api.js",
     "chart.js",
     "console.js",
@@ -43,6 +44,7 @@ const FILES: &[(&str, &str)] = texts![
     "dom.js",
     "explain.js",
     "filter.js",
+    "groups.js",
     "health.js",
     "icon.svg",
     "indexes.js",
@@ -51,10 +53,14 @@ const FILES: &[(&str, &str)] = texts![
     "nodes.js",
     "overview.js",
     "paging.js",
+    "policy.js",
     "regions.js",
     "runbook.js",
     "style.css",
     "tenants.js",
+    "totals.js",
+    "tree.js",
+    "users.js",
     "values.js",
     "runbooks/away-node.txt",
     "runbooks/damaged-disk.txt",

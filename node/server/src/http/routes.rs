@@ -1,6 +1,6 @@
 //! The paths of the HTTP server, and the state that their handlers share.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::{Path, State};
@@ -58,6 +58,7 @@ pub(super) struct Site {
     /// Metrics that the server itself measures.
     pub(super) measured: Arc<Registry>,
     pub(super) history: Arc<RecentSamples>,
+    pub(super) profiles: Arc<Mutex<api::RecentProfiles>>,
 }
 
 pub(super) fn routes(site: Arc<Site>) -> Router {

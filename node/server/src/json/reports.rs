@@ -14,6 +14,7 @@ mod layouts;
 mod members;
 mod regions;
 mod repair;
+mod totals;
 mod value;
 mod versioning;
 
@@ -27,5 +28,6 @@ pub use layouts::{layouts, role_word};
 pub use members::{limitation, members, state_word, status, views};
 pub use regions::{RegionPair, RegionSummary, RegionsDocument};
 pub use repair::{Names, rate, repair, total_progress};
+pub use totals::totals;
 pub use value::{element_json, plain};
 pub use versioning::Versioning;

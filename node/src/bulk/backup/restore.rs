@@ -117,7 +117,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         if into.as_str() == ACCESS_KEYSPACE {
             note(
                 "warning: restoring `access` returns all groups to the time of the backup: removed members return, \
-                 and used invitations work again; keep users away until you have repeated the later changes",
+                 as do deleted profiles, and used invitations work again; keep users away until you have repeated the later changes",
             );
         }
         let (records, differing) = if args.dry_run { restore.count(saved, into).await? } else { (0, None) };

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use shoal_protocol::access::Right;
 use shoal_protocol::address::Address;
-use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::healing::RepairView;
 use shoal_storage::RowCounts;
 
@@ -46,6 +46,13 @@ pub(super) async fn regions(caller: HttpCaller) -> Result<Json<RegionsDocument>,
 
 pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     Ok(Json(reports::repair(&views(&caller).await?, false)))
+}
+
+pub(super) async fn totals(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let views = views(&caller).await?;
+    let response = caller.request(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
+    let ClientResponse::Keyspaces(keyspaces) = response else { return Err(Problem::senseless()) };
+    Ok(Json(reports::totals(&views, &keyspaces)))
 }
 
 /// Returns the collections that receive most requests on this node, the largest ones that it holds, and its rows of

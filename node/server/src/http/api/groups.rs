@@ -1,6 +1,6 @@
 //! Groups, their members and their invitations, under `/v1/groups`.
 //!
-//! Shape: each route is one `GroupRequest`. Ids, nonces and secrets have 32 hex digits.
+//! Shape: each route but the list of all groups is one `GroupRequest`. Ids, nonces and secrets have 32 hex digits.
 //! Source: docs/formats/http.md#groups. Invariant: a secret is never part of a path, because paths are logged.
 
 use std::str::FromStr;
@@ -12,12 +12,18 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse};
-use shoal_protocol::group::{GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret, Nonce};
+use shoal_protocol::group::{
+    AccessRow, Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret, Nonce,
+};
+use shoal_protocol::object::Value as StoredValue;
 use shoal_protocol::policy::GroupId;
 
+use super::access::AccessKeyspace;
 use super::conditional::Terms;
 use super::keyspaces::settings;
-use super::{GROUPS, HttpCaller, Problem};
+use super::listing::ROWS_COUNT;
+use super::parameters::{self, GroupsParameters};
+use super::{GROUPS, HttpCaller, Problem, me};
 use crate::json::reports::group;
 
 #[derive(Deserialize)]
@@ -54,8 +60,23 @@ struct MemberSettings {
     role: String,
 }
 
-pub(super) async fn mine(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+pub(super) async fn list(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Problem> {
+    let GroupsParameters { all, limit, cursor } = parameters::read(&uri)?;
+    if all {
+        let page =
+            AccessKeyspace::open(&caller).await?.page(Group::PREFIX, limit.unwrap_or(ROWS_COUNT), cursor).await?;
+        let describe = |id: GroupId, value: StoredValue| Group::decode(&value).map(|row| group::summary(id, &row));
+        page.document(&caller, "groups", describe).await.map(Json)
+    } else if limit.is_some() || cursor.is_some() {
+        Err(Problem::request("`limit` and `cursor` need `all=true`"))
+    } else {
+        mine(caller).await
+    }
+}
+
+async fn mine(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let GroupResponse::Mine(mine) = send(&caller, GroupRequest::Mine).await? else { return Err(Problem::senseless()) };
+    me::refresh_profile(&caller);
     let groups: Vec<_> = mine.groups.iter().map(group::membership).collect();
     let unavailable: Vec<_> = mine.unavailable.iter().map(GroupId::to_string).collect();
     Ok(Json(json!({ "groups": groups, "unavailable": unavailable })))

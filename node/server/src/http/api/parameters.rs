@@ -51,6 +51,30 @@ pub(super) struct TransactionParameters {
     pub(super) timeout_ms: Option<u32>,
 }
 
+/// Parameters for listing users.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct UsersParameters {
+    pub(super) search: Option<String>,
+    pub(super) email: Option<String>,
+    pub(super) issuer: Option<String>,
+    pub(super) subject: Option<String>,
+    pub(super) limit: Option<u32>,
+    pub(super) cursor: Option<String>,
+}
+
+/// Parameters for listing groups.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct GroupsParameters {
+    /// List all groups, not those of the caller.
+    pub(super) all: bool,
+    pub(super) limit: Option<u32>,
+    pub(super) cursor: Option<String>,
+}
+
 /// How the content of a key is read and written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
@@ -179,7 +203,7 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::{BATCH, DATA, DESCRIPTION, MANUAL, QUERY, TRANSACTION};
+    use super::super::{BATCH, DATA, DESCRIPTION, GROUPS, MANUAL, QUERY, TRANSACTION, USERS};
     use super::*;
 
     /// Returns the names of the parameters that a request accepts.
@@ -188,6 +212,8 @@ mod tests {
             _ if path.ends_with("}/collections") => json!(CollectionsParameters::default()),
             _ if path.starts_with(QUERY) => json!(QueryParameters::default()),
             _ if path == TRANSACTION => json!(TransactionParameters::default()),
+            "get" if path == USERS => json!(UsersParameters::default()),
+            "get" if path == GROUPS => json!(GroupsParameters::default()),
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),
             "get" if path.ends_with('/') => json!(ListParameters::default()),
             "get" => json!(ReadParameters::default()),

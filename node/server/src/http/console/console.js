@@ -4,16 +4,19 @@
 import { fetchJson, hasToken, logIn, logOut, send } from './api.js';
 import { dataPage } from './data.js';
 import { link, make, problem, update, withCode } from './dom.js';
+import { groupsPage } from './groups.js';
 import { findings, nodesOf } from './health.js';
 import { nodesPage } from './nodes.js';
 import { overviewPage } from './overview.js';
+import { policyPage } from './policy.js';
 import { runbookPage } from './runbook.js';
 import { tenantsPage } from './tenants.js';
+import { usersPage } from './users.js';
 
 const EVERY_MS = 2000;
 // A node responds for itself at once, so a longer silence is worth telling.
 const STATUS_WITHIN_MS = 5000;
-const PAGES = { '': overviewPage, nodes: nodesPage, data: dataPage, tenants: tenantsPage, runbooks: runbookPage };
+const PAGES = { '': overviewPage, nodes: nodesPage, data: dataPage, users: usersPage, groups: groupsPage, policy: policyPage, tenants: tenantsPage, runbooks: runbookPage };
 
 const find = (selector) => document.querySelector(selector);
 

@@ -2,10 +2,12 @@
 
 import { dataHref, encoded, fetchJson, query, readable } from './api.js';
 import { documents } from './documents.js';
-import { bytes, card, faint, form, input, link, make, number, remark, short, table } from './dom.js';
+import { bytes, card, faint, form, input, link, make, number, short, table } from './dom.js';
 import { showIndexes } from './indexes.js';
 import { keyPage } from './key.js';
 import { paged } from './paging.js';
+import { totalsRemark } from './totals.js';
+import { tree } from './tree.js';
 
 const CONFLICTS = { siblings: 'kept as siblings', lww: 'the last one wins', delete_wins: 'a delete wins, or else the last one' };
 
@@ -22,31 +24,32 @@ export async function dataPage(page, parts, parameters) {
   if (missing <= 0) return keyPage(page, keyspace, parts);
 
   const [place, isAcross] = [card(null), missing === 2 && parameters.has('across')];
-  const tab = (text, across) => make('a', { href: dataHref(parts) + query({ across }), 'aria-current': across === isAcross && 'page' }, text);
-  if (missing === 2) place.append(make('nav', { class: 'tabs', 'aria-label': 'Views' }, tab('Collections', false), tab('All keys', true)));
+  const view = ['across', 'sizes'].find((name) => parameters.has(name));
+  const tab = (text, name) => make('a', { href: dataHref(parts) + (name ? `?${name}=true` : ''), 'aria-current': name === view && 'page' }, text);
+  if (missing === 2) place.append(make('nav', { class: 'tabs', 'aria-label': 'Views' }, tab('Collections'), tab('Sizes', 'sizes'), tab('All keys', 'across')));
   page.append(place);
   showIndexes(page, parts);
-  if (missing === 2 && !isAcross) return collections(place, parts, parameters.get('prefix') ?? '');
+  if (missing === 2 && !isAcross) return collections(place, parts, parameters.get('prefix') ?? '', view === 'sizes');
   return documents(place, { parts, isAcross, tools: !isAcross && opening('key', parts) }, parameters);
 }
 
 async function keyspaces(page) {
   // The sizes need the grant read:*.
-  const [all, held] = await Promise.all([fetchJson('/v1/keyspaces'), fetchJson('/v1/collections').catch(() => undefined)]);
+  const [all, held] = await Promise.all([fetchJson('/v1/keyspaces'), fetchJson('/v1/totals').catch(() => undefined)]);
   if (all.length === 0) {
     page.append(card(null, 'There is no keyspace yet. Create one with ', make('code', {}, 'shoal keyspace create app --conflict siblings'), '.'));
     return;
   }
   const cells = ({ name, n, conflict, consistent }) => {
     const counts = held?.keyspaces.find(({ keyspace }) => keyspace === name);
-    const sizes = counts ? [number(counts.live), bytes(counts.bytes)] : [faint(held ? 'none counted yet' : '–'), faint('–')];
+    const sizes = typeof counts?.keys === 'number' ? [number(counts.keys), bytes(counts.bytes)] : [faint('–'), faint('–')];
     return [link(dataHref([encoded(name)]), name), ...sizes, n, consistent ? 'serialized (consistent)' : CONFLICTS[conflict]];
   };
-  const heads = ['Keyspace', 'Keys on this node', 'Size on this node', 'Replicas', 'Concurrent writes'];
-  page.append(card(null, table(heads, all.map(cells), { id: 'keyspaces' }), remark('These row counts lag behind the latest writes. Open a keyspace to see what it holds now.')));
+  const heads = ['Keyspace', 'Keys', 'Size of all replicas', 'Replicas', 'Concurrent writes'];
+  page.append(card(null, table(heads, all.map(cells), { id: 'keyspaces' }), held && totalsRemark(held)));
 }
 
-function collections(place, parts, prefix) {
+function collections(place, parts, prefix, sizes) {
   const [field, results] = [input('prefix', 'Collections that begin with…', { type: 'search', value: prefix }), make('div')];
   place.append(make('div', { class: 'tools' }, form(search, field, make('button', {}, 'Search')), opening('collection', parts)), results);
   const cells = ({ collection, keys, bytes: size }) => [nameLink([...parts, encoded(collection)]), number(keys), bytes(size)];
@@ -54,13 +57,13 @@ function collections(place, parts, prefix) {
 
   function search() {
     const prefix = field.value;
-    if (place.isConnected) history.replaceState(null, '', dataHref(parts) + query({ prefix }));
+    if (place.isConnected) history.replaceState(null, '', dataHref(parts) + query({ sizes, prefix }));
     const fetchPage = async (paging) => {
       const found = await fetchJson(`/v1/keyspaces/${parts[0]}/collections${query({ prefix, ...paging })}`);
       return { ...found, rows: found.collections };
     };
     const none = prefix ? `No collection begins with “${prefix}”.` : 'There are no collections here yet.';
-    return paged(results, { noun: 'collection', none, fetchPage, render });
+    return !sizes ? tree(results, parts[0], { prefix, none }) : paged(results, { noun: 'collection', none, fetchPage, render });
   }
   return search();
 }

@@ -1,8 +1,9 @@
-// The first page: this node's last hour, and the members.
+// The first page: the totals, this node's last hour, and the members.
 
 import { chart } from './chart.js';
 import { badge, bytes, card, faint, link, make, number, percentDone, remark, table, total, update } from './dom.js';
 import { regionsView } from './regions.js';
+import { totalsCard } from './totals.js';
 
 const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Response time'];
 const FAULTS = { disk_full: 'disk full', disk_stalled: 'disk hangs', store_failed: 'store failed' };
@@ -33,12 +34,15 @@ export function overviewPage(page) {
   const grid = make('div', { class: 'charts' }, charts.map(({ element }) => element));
   const world = make('div', { id: 'regions' });
   const worldCard = card('Regions', world);
-  const body = make('div', { class: 'page', hidden: true }, grid, about, worldCard, card('Nodes', members));
+  const totals = totalsCard();
+  const body = make('div', { class: 'page', hidden: true }, totals.element, grid, about, worldCard, card('Nodes', members));
   page.append(make('h1', { class: 'unseen' }, 'Overview'), body);
 
   let earlier;
-  return ({ status, nodes, history, metrics, regions, at }) => {
+  return ({ status, nodes, history, metrics, regions, at, isLimited }) => {
     body.hidden = false;
+    totals.element.hidden = isLimited;
+    if (!isLimited) totals.refresh();
     worldCard.hidden = !regions?.links.length;
     if (!worldCard.hidden) update(world, regionsView(regions));
     grid.hidden = about.hidden = !history;

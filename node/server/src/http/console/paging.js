@@ -9,6 +9,7 @@ const PAGE_REQUESTS_MAX = 30;
 const PAGE_EXAMINED_MAX = 100000;
 
 // Fills `results`. `fetchPage` gets a cursor and a limit, and `render` makes a table of all rows so far.
+// Without a `noun`, the rows are not counted.
 export function paged(results, { noun, none, fetchPage, render }) {
   const [found, foot] = [make('div'), make('div', { class: 'line foot', role: 'status' })];
   results.replaceChildren(found, foot);
@@ -49,11 +50,11 @@ export function paged(results, { noun, none, fetchPage, render }) {
       return;
     }
 
-    const count = rows.length === 0 && !cursor ? none : `${counted(rows.length, noun)}${cursor ? ' so far' : ''}`;
+    const count = rows.length === 0 && !cursor ? none : noun && `${counted(rows.length, noun)}${cursor ? ' so far' : ''}`;
     const again = button('Try again', () => paged(results, { noun, none, fetchPage, render }), { class: 'quiet' });
     const doubt = !isComplete && [make('span', { class: 'warn' }, 'A row is too large to be read, and is missing.'), again];
     const used = [...indexes].map((name) => (name ? `with the index ${name}` : 'without an index')).join(' and ');
-    update(foot, cursor && button('Show more', more), faint(count), doubt, used && make('span', { id: 'cost', class: 'faint' }, `${counted(examined, 'row')} examined ${used}`));
+    update(foot, cursor && button('Show more', more), count && faint(count), doubt, used && make('span', { id: 'cost', class: 'faint' }, `${counted(examined, 'row')} examined ${used}`));
     if (hadFocus) found.querySelector('tbody')?.rows[before]?.querySelector('a').focus();
   }
   return more();

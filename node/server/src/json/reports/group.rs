@@ -22,6 +22,15 @@ pub fn document(id: GroupId, group: &Group, role: Option<&str>) -> Value {
     })
 }
 
+/// Returns a group as the list of all groups shows it.
+pub(crate) fn summary(id: GroupId, group: &Group) -> Value {
+    let members_count = if group.is_deleted { 0 } else { group.members.len() };
+    json!({
+        "id": id.to_string(), "kind": group.kind, "public": group.is_public, "deleted": group.is_deleted,
+        "members_count": members_count,
+    })
+}
+
 /// Returns a new invitation.
 #[must_use]
 pub fn invited(group: GroupId, secret: InvitationSecret) -> Value {

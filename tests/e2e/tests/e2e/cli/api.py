@@ -234,7 +234,7 @@ def queries(shoal):
     expect(succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": None}), {"quotas": []})
 
 
-def groups(admin, guest):
+def groups(admin, guest, service, reader):
     def call(user, *request):
         while (response := user.call(*request))[0] in (503, 504):
             pass
@@ -249,6 +249,27 @@ def groups(admin, guest):
     call(admin, "PATCH", group, {"public": True})
     expect([(own["role"], own["public"]) for own in call(guest, "GET", "/v1/groups")["groups"]], [("admin", True)])
     expect(len(call(admin, "GET", group)["members"]), 2)
+
+    # A service finds a user by name. The profile is stored in the background.
+    while not (found := call(service, "GET", "/v1/users?search=BO")["users"]):
+        call(guest, "GET", "/v1/me")
+    bob = member[-32:]
+    expect(found, [{"user": bob, "issuer": "main", "subject": "bob", "name": "bob", "email": "bob@example.com"}])
+    for wanted in ("email=Bob@example.com", "issuer=main&subject=bob"):
+        expect(call(service, "GET", f"/v1/users?{wanted}")["users"], found)
+    expect(call(service, "GET", "/v1/users?issuer=main&subject=eve")["users"][0]["name"], None)
+    expect([own["role"] for own in call(service, "GET", f"/v1/users/{bob}")["groups"]], ["admin"])
+    expect([one["members_count"] for one in call(service, "GET", "/v1/groups?all=true")["groups"]], [2])
+    expect(list(call(reader, "GET", "/v1/policy")["policy"]["group"]), ["project"])
+    for user in (bob, None):
+        checked = call(reader, "POST", "/v1/policy/check", {"user": user, "at": f"app/project:{group[-32:]}:issues/1"})
+        expect([verdict["allowed"] for verdict in checked["verdicts"]], [user == bob] * 4)
+
+    for path in ("users", f"users/{bob}", "users?issuer=main&subject=ada", "groups?all=true", "policy", "totals"):
+        expect((path, guest.call("GET", f"/v1/{path}")[0]), (path, 403))
+    expect([service.call("GET", "/v1/policy")[0], reader.call("DELETE", f"/v1/users/{bob}")[0]], [403, 403])
+    call(service, "DELETE", f"/v1/users/{bob}")
+    expect(call(service, "GET", f"/v1/users/{bob}")["email"], None)
 
     for path in (f"{group}/invitations/{unused['id']}", member, group):
         call(admin, "DELETE", path)
@@ -445,7 +466,7 @@ def main():
     groups(*(Described(sys.argv[5], description, token) for token in sys.argv[6:]))
 
     # Every described operation has responded by now, and takes exactly the described parameters.
-    for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "regions", "repair", "tenants", "openapi.json"]:
+    for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "regions", "repair", "tenants", "totals", "openapi.json"]:
         expect(shoal.call("GET", f"/v1/{path}")[0], 200)
     expect(description.silent, set())
     for method, path, names in description.parameters():

@@ -70,6 +70,10 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
     bob.http(&format!("POST /v1/groups/{group}/members"), &json!({ "secret": secret.trim() }).to_string());
     bob.run(&["put", "--document", at, r#"{"text": "mine"}"#]).ok();
     explains(&bob.token, "write   allowed");
+    explains(&key[..32], "write   allowed");
+    while !dev.run(&["group", "show", &group]).ok().contains("bob@example.com") {
+        bob.http("GET /v1/me", "");
+    }
     explains(&ada.token, "covers only the keys with that prefix");
 
     let forged = r#"{"text": "forged"}"#;
