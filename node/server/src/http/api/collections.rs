@@ -56,6 +56,9 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
     if parameters.sorted {
         return list_sorted(&caller, &info, parameters, limit as usize).await;
     }
+    if parameters.from.is_some() {
+        return Err(Problem::request("`from` needs `sorted=true`"));
+    }
 
     let root = parameters.below.clone().map(Bytes::from);
     let mut listing = listing_of(parameters)?;
@@ -90,8 +93,9 @@ async fn list_sorted(
 ) -> Result<Response, Problem> {
     let scope = parameters.below.map_or(ScanScope::Keyspace, |root| ScanScope::Subtree(root.into()));
     let prefix = Bytes::from(parameters.prefix.unwrap_or_default());
+    let least = Bytes::from(parameters.from.unwrap_or_default()).max(prefix.clone());
     let cursor = parameters.cursor.map(|text| text.parse::<Cursor>()).transpose()?;
-    let mut cursor = Some(cursor.map_or_else(|| Scan::cursor_before(&prefix), |cursor| cursor.0));
+    let mut cursor = Some(cursor.map_or_else(|| Scan::cursor_before(&least), |cursor| cursor.0));
 
     let (until, mut names, mut complete) = (Instant::now() + WORK_WITHIN, Vec::<Bytes>::new(), true);
     loop {

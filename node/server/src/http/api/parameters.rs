@@ -181,6 +181,8 @@ pub(super) struct CollectionsParameters {
     pub(super) below: Option<String>,
     /// Only the names, in the order of their bytes.
     pub(super) sorted: bool,
+    /// The least name of a sorted listing.
+    pub(super) from: Option<String>,
     pub(super) prefix: Option<String>,
     pub(super) limit: Option<u32>,
     pub(super) cursor: Option<String>,
