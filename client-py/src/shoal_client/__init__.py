@@ -5,6 +5,7 @@ from ._client import AsyncClient, Client
 from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
 from ._documents import Document, Index, Projection
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
+from ._files import AsyncFiles, FileInfo, Files
 from ._lease import Lease
 from ._pages import Page
 from ._regions import Level
@@ -15,6 +16,7 @@ __all__ = [
     "Address",
     "Aggregates",
     "AsyncClient",
+    "AsyncFiles",
     "AsyncTransaction",
     "Change",
     "Client",
@@ -22,6 +24,8 @@ __all__ = [
     "Content",
     "Document",
     "Entry",
+    "FileInfo",
+    "Files",
     "Index",
     "Keyspace",
     "Lease",

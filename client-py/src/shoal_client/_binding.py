@@ -12,6 +12,7 @@ from ._pages import Pages
 
 if TYPE_CHECKING:
     from ._client import AsyncClient, Client
+    from ._files import AsyncFiles, Files, Items
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -32,9 +33,9 @@ class method(Generic[P, T]):
         self.blocking, self.awaiting, self.__doc__ = blocking, awaiting, begin.__doc__
 
     @overload
-    def __get__(self, client: Client, owner: object) -> Callable[P, T]: ...
+    def __get__(self, client: Client | Files, owner: object) -> Callable[P, T]: ...
     @overload
-    def __get__(self, client: AsyncClient, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def __get__(self, client: AsyncClient | AsyncFiles, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         function = self.awaiting if owner._awaits else self.blocking
         return function if client is None else MethodType(function, client)
@@ -43,7 +44,7 @@ class method(Generic[P, T]):
 class generator(Generic[P, T]):
     """Makes pages into a method that yields their rows: for `for` with `Client`, and for `async for` with `AsyncClient`."""
 
-    def __init__(self, begin: Callable[Concatenate[Any, P], Pages[T]]) -> None:
+    def __init__(self, begin: Callable[Concatenate[Any, P], Pages[T] | Items[T]]) -> None:
         @wraps(begin)
         def blocking(client: Any, /, *args: P.args, **named: P.kwargs) -> Any:
             pages = begin(client, *args, **named)
@@ -60,9 +61,9 @@ class generator(Generic[P, T]):
         self.blocking, self.awaiting, self.__doc__ = blocking, awaiting, begin.__doc__
 
     @overload
-    def __get__(self, client: Client, owner: object) -> Callable[P, Generator[T, None, None]]: ...
+    def __get__(self, client: Client | Files, owner: object) -> Callable[P, Generator[T, None, None]]: ...
     @overload
-    def __get__(self, client: AsyncClient, owner: object) -> Callable[P, AsyncGenerator[T, None]]: ...
+    def __get__(self, client: AsyncClient | AsyncFiles, owner: object) -> Callable[P, AsyncGenerator[T, None]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         function = self.awaiting if owner._awaits else self.blocking
         return function if client is None else MethodType(function, client)

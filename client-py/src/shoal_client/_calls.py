@@ -76,6 +76,8 @@ class Request:
     can_fall_back: bool = False
     #: The address that chooses the region of a batch or a transaction.
     first_address: str = ""
+    #: Whether the JSON of the response gets its header `Date` as the member `date`.
+    wants_date: bool = False
 
     @property
     def address(self) -> str:
@@ -361,7 +363,7 @@ class Cluster:
             if context := response.headers.get("Shoal-Context"):
                 document = {**document, "context": context}
                 self.regions.note(request.address, document, request.repeat != "reads")
-            return read(document)
+            return read({**document, "date": response.headers["Date"]} if request.wants_date else document)
         except MALFORMED:
             return Failure.foreign(response)
 

@@ -20,6 +20,7 @@ from ._calls import Await, Call, Cluster, Send, Sleep, Start, Step
 from ._connections import AsyncConnections, Connections, pool_options
 from ._data import Address, Change
 from ._errors import ShoalError
+from ._files import AsyncFiles, Files
 from ._lease import Lease
 from ._methods import Methods
 from ._transaction import AsyncTransaction, Transaction, transact
@@ -68,6 +69,10 @@ class Client(Methods):
         self._follow_fork()
         _join_releases(self._keepers)
         self._http.close()
+
+    def files(self, path: Address | str) -> Files:
+        """Returns the files that are stored in the collection `KEYSPACE/COLLECTION`."""
+        return Files(self._cluster, self._run, path)
 
     def transaction(self, function: Callable[[Transaction], T]) -> T:
         """Calls `function`, commits its writes if no key that it has read has changed, and returns its result.
@@ -229,6 +234,10 @@ class AsyncClient(Methods):
         for task in self._started:
             task.cancel()
         await self._http.aclose()
+
+    def files(self, path: Address | str) -> AsyncFiles:
+        """The same as `Client.files`."""
+        return AsyncFiles(self._cluster, self._run, path)
 
     async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """The same as `Client.transaction`, for an `async def` function."""

@@ -161,7 +161,7 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
   /** Asks the browser not to delete the stored data. Call it after a click. */
   persist(): Promise<boolean>;
   /**
-   * Deletes everything that is stored in this browser. Fails with `pending` while writes wait to be sent, unless
+   * Deletes everything that is stored in this browser. Fails with `pending` while writes or files wait to be sent, unless
    * forced. Fails with `timeout` if another tab stands still for 30 s, which delays the deletion.
    */
   logout(options?: { force?: boolean }): Promise<void>;

@@ -66,6 +66,8 @@ export class Shoal extends Observable {
   #groups;
   #offeredAt = -Infinity;
   #closed = new AbortController();
+  // Number of the unsent files that only this tab's memory has. `files-queue.js` counts the stored ones in `localStorage`.
+  volatileFiles = 0;
   // Functions that make the writes that `yjs.js` still collects.
   flushers = new Set();
   // Also for `yjs.js`. Set if the store is lasting.
@@ -153,6 +155,12 @@ export class Shoal extends Observable {
     const urls = [...this.#options.urls, ...addresses(this.#saved.cluster)].map((url) => new URL(url).origin);
     this.http.urls.splice(0, Infinity, ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]));
     this.#tell({ user });
+  }
+
+  // Resolves to the name of the store if that is lasting, for `files-queue.js`.
+  async storeName() {
+    await this.#started;
+    return this.#store?.name;
   }
 
   get status() {
@@ -277,7 +285,7 @@ export class Shoal extends Observable {
     for (const flush of this.flushers) flush();
     await this.#started;
     if (!this.#tabs) throw closed();
-    const waiting = force ? 0 : await this.#waiting();
+    const waiting = force ? 0 : (await this.#waiting()) + this.volatileFiles + (recall(`${this.#name}/files`) | 0);
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.#stop();
@@ -312,7 +320,7 @@ export class Shoal extends Observable {
     const problem = this.#status.problem ?? 'see `outbox.rejected`';
     this.#stop();
     if (this.#unposted.length > 0) await this.#started;
-    const lost = this.#tabs && this.#store.isLasting ? await this.#tabs.close() : writes.size + this.#unnoticedCount;
+    const lost = this.volatileFiles + (this.#tabs && this.#store.isLasting ? await this.#tabs.close() : writes.size + this.#unnoticedCount);
     if (lost > 0) throw new ShoalError('pending', `${lost} writes may be lost: ${problem}`);
   }
 

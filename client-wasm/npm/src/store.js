@@ -136,8 +136,10 @@ class BrowserStore {
 
   async wipe() {
     this.close();
-    await done(indexedDB.deleteDatabase(this.name));
-    remember(this.name);
+    for (const name of [this.name, `${this.name}/files`]) {
+      await done(indexedDB.deleteDatabase(name));
+      remember(name);
+    }
   }
 
   // Runs one transaction, and returns the results of the requests that `request` returns. Fails with `storage`.

@@ -147,7 +147,7 @@ fn allow_origin(headers: &mut HeaderMap, origin: Option<HeaderValue>, is_preflig
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(
             ACCESS_CONTROL_EXPOSE_HEADERS,
-            HeaderValue::from_static("etag, retry-after, shoal-context, shoal-region, x-request-id"),
+            HeaderValue::from_static("date, etag, retry-after, shoal-context, shoal-region, x-request-id"),
         );
     }
     if is_preflight {
