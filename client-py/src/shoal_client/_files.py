@@ -184,7 +184,7 @@ class FileKeys:
 
         def read(settings: Json) -> tuple[bool, int]:
             n = settings["n"]
-            replies = sum(int({"majority": n // 2 + 1, "all": n}.get(settings[name], settings[name])) for name in "rw")
+            replies = sum(n // 2 + 1 if settings[name] == "majority" else settings[name] for name in "rw")
             is_lasting = not settings.get("ttl") and not settings.get("ttl_max")
             fits = settings.get("conflict") in ("lww", "delete_wins") and settings["layout"] == "collection" and is_lasting and replies > n
             return fits, int(parsedate_to_datetime(settings["date"]).timestamp() * 1000)

@@ -62,7 +62,7 @@ export function splitPath(path) {
 }
 
 export function checkKeyspace({ name, conflict, layout, ttl, ttl_max, n, r, w }) {
-  const count = (quorum) => ({ majority: Math.floor(n / 2) + 1, all: n })[quorum] ?? Number(quorum);
+  const count = (quorum) => (quorum === 'majority' ? Math.floor(n / 2) + 1 : quorum);
   if (['lww', 'delete_wins'].includes(conflict) && layout === 'collection' && !ttl && !ttl_max && count(r) + count(w) > n) return;
   throw new ShoalError('bad_request', `the keyspace ${name} cannot hold files: it needs lww or delete_wins, collections, r + w > n, and no ttl`);
 }
