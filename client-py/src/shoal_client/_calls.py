@@ -357,7 +357,7 @@ class Cluster:
         Those that cannot be fetched fail it once, or the last writes to a lost region would stop all queries.
         """
         region = self.regions.of(node)
-        missing, stale = self.regions.missing_in(region, scan.address), []
+        missing, stale = self.regions.missing_in(region, scan.address, bool(scan.parameters.get("below"))), []
         while missing:
             if (seconds := min(seconds, deadline - time.monotonic())) <= 0:
                 return Failure(ShoalError("timeout", "this client's writes are still being fetched from another region; try again"))

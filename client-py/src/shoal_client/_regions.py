@@ -119,9 +119,10 @@ class Regions:
         own = self.written.get(address)
         return {name: own.context} if own and time.monotonic() < own.until else {}
 
-    def missing_in(self, region: str, scope: str) -> list[tuple[str, OwnWrite]]:
-        """Returns the writes to a keyspace or a collection that a region may lack, with their addresses."""
-        now, prefix = time.monotonic(), scope.rstrip("/") + "/"
+    def missing_in(self, region: str, scope: str, below: bool) -> list[tuple[str, OwnWrite]]:
+        """Returns the writes to a keyspace, a collection or (with `below`) a subtree that a region may lack, with their addresses."""
+        separators = ("/", "%3A", "%2F") if below else ("/",)
+        now, prefixes = time.monotonic(), tuple(scope.rstrip("/") + separator for separator in separators)
         if all(other == region or until <= now for other, until in self.written_until.copy().items()):
             return []
-        return [(at, own) for at, own in self.written.copy().items() if region not in own.regions and now < own.until and at.startswith(prefix)]
+        return [(at, own) for at, own in self.written.copy().items() if region not in own.regions and now < own.until and at.startswith(prefixes)]

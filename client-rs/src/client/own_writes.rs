@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shoal_protocol::access::is_within;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
@@ -90,11 +91,14 @@ impl OwnWrites {
         let first = Place { keyspace: scan.keyspace, collection: only.cloned().unwrap_or_default(), key: Bytes::new() };
         let is_in_scope =
             |place: &Place| place.keyspace == scan.keyspace && only.is_none_or(|name| *name == place.collection);
+        let selects = |place: &Place| {
+            scan.scope.root().is_none_or(|root| is_within(root, &place.collection)) && scan.selects(&place.key)
+        };
 
         let mut gets = Vec::new();
         for generation in &*locked(&self.generations) {
             for (place, own) in generation.range(first.clone()..).take_while(|(place, _)| is_in_scope(place)) {
-                if !own.is_in(region) && now.since(own.at) < KEPT_FOR && scan.selects(&place.key) {
+                if !own.is_in(region) && now.since(own.at) < KEPT_FOR && selects(place) {
                     let min_ctx = Some(own.context.clone());
                     gets.push(Get { place: place.clone(), r: scan.r, min_ctx, level: Some(Level::Local) });
                 }
