@@ -3,10 +3,11 @@
 // Ada has two tabs. Her network and Ben's can be cut. Cy is connected directly, and so can use WebTransport.
 
 import assert from 'node:assert/strict';
+import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { device, Tab } from './device.mjs';
 import { network } from './network.mjs';
-import { serve, startCluster } from './site.mjs';
+import { clientOf, serve, serviceToken, startCluster, startService } from './site.mjs';
 
 const TITLES = '.issues li a';
 const TEXT = '.cm-content';
@@ -14,9 +15,10 @@ const REFUSED = '.refused q';
 
 const [adasNetwork, bensNetwork] = [await network(), await network()];
 const browsers = [];
-let cluster, site, url, project, stopped, ada, adaToo, ben, cy;
+let cluster, site, service, url, project, stopped, ada, adaToo, ben, cy;
 
 after(async () => {
+  service?.kill('SIGKILL');
   await Promise.allSettled([...browsers, site].map((each) => each?.close()));
   await cluster?.stop();
 });
@@ -230,4 +232,47 @@ chapter('an admin erases the comments and votes of a former member', async () =>
   await adaToo.click('issues');
   Object.assign(wanted, { comments: ['Ada', 'On it', 'Ada', 'Thanks'], votes: '2' });
   await agree(ada, adaToo, cy);
+});
+
+chapter('a picture that is attached offline survives a reload, and then reaches a viewer', async () => {
+  const isShown = () => document.querySelector('.attachments img')?.naturalWidth > 0;
+  await goOffline(ada, adasNetwork);
+  await (await ada.page.$('[aria-label="Attach files"]')).uploadFile(join(import.meta.dirname, '../../docs/images/tracker.png'));
+  await adaToo.shows('.attachments .name', 'tracker.png');
+  await ada.until('', () => document.querySelector('[type=file]').value);
+  await ada.page.reload();
+  await ada.shows('.attachments .tag', 'unsent');
+  await ada.until(true, isShown);
+
+  adasNetwork.restore();
+  await ada.shows('.attachments .tag');
+  await cy.until(true, isShown);
+});
+
+chapter('the service numbers all issues across a crash, and an admin cannot change a number', async () => {
+  const numbers = () => [...document.querySelectorAll('.number')].map((each) => each.textContent).sort();
+  const token = await serviceToken(cluster);
+  service = startService(cluster, token);
+  await cy.until(['#1', '#2', '#3', '#4'], numbers);
+  service.kill('SIGKILL');
+  await ada.enter('New issue', 'Legend');
+  await ada.shows('.sync', 'Synced');
+  service = startService(cluster, token);
+  await ada.until(['#1', '#2', '#3', '#4', '#5'], numbers);
+
+  const admin = clientOf(cluster, await cluster.run(['dev', 'token', 'Ada']));
+  const issue = `docs/project:${project}:issues/${await ada.page.evaluate(() => location.hash.split('/')[4])}`;
+  await assert.rejects(admin.patch(issue, { number: 99 }), { code: 'forbidden' });
+  await ada.select('Priority', 'low');
+  await cy.shows('.issue select', 'done', 'low');
+});
+
+chapter('deleting a numbered issue deletes its files', async () => {
+  const headers = { authorization: `Bearer ${await cluster.run(['dev', 'token', 'Cy'])}` };
+  const hasKeys = async (address, headers) => (await (await fetch(address, { headers })).json()).rows.length > 0;
+  const address = `${cluster.url()}/v1/data/files/project:${project}:attachments/?limit=1`;
+  await cy.until(true, hasKeys, address, headers);
+  await ada.click('Delete issue');
+  await cy.says('This issue does not exist');
+  await cy.until(false, hasKeys, address, headers);
 });

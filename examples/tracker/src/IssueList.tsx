@@ -32,6 +32,7 @@ export function IssueList({ project, current }: { project: Project; current?: st
         {found.slice(0, limit).map((issue) => (
           <li key={issue.id} aria-current={issue.id === current}>
             <span className={`state ${issue.state}`} role="img" aria-label={issue.state} />
+            {issue.number && <span className="hint number">#{issue.number}</span>}
             <a href={`#/project/${project.id}/issues/${issue.id}`}>{issue.title}</a>
             {issues.pending(issue.id) && <span className="tag">unsent</span>}
             {issue.priority === 'urgent' && <span className="tag danger">urgent</span>}

@@ -1,6 +1,7 @@
 import { lazy, Suspense, useState } from 'react';
 import { useShoal } from 'shoal-client/react';
 import { clearDocument } from 'shoal-client/yjs';
+import { Attachments, detach } from './Attachments';
 import { Comments } from './Comments';
 import { PRIORITIES, type Project, STATES } from './model';
 import { Message, Select } from './ui';
@@ -24,6 +25,8 @@ export function IssuePage({ project, id }: { project: Project; id: string }) {
     await issues.delete(id);
     location.hash = `/project/${project.id}`;
     await clearDocument(project.texts, id);
+    const { rows } = await project.attachments.find({ where: { issue: id }, limit: 1000 });
+    for (const row of rows) await detach(project, row.id);
   }
 
   return (
@@ -50,6 +53,7 @@ export function IssuePage({ project, id }: { project: Project; id: string }) {
         </div>
       </fieldset>
       <Suspense><Description project={project} issue={id} /></Suspense>
+      <Attachments project={project} issue={id} />
       <Comments project={project} issue={id} />
     </section>
   );

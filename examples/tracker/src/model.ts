@@ -1,6 +1,7 @@
 // The collections of a project, and the shapes of their documents.
 
 import type { Membership } from 'shoal-client';
+import { files } from 'shoal-client/files';
 import * as v from 'valibot';
 import { db } from './db';
 
@@ -14,12 +15,15 @@ export const ownerOf = (id: string) => id.split(':')[0];
 const Page = v.object({ id: v.string(), name: v.string(), text: v.string() });
 const Person = v.object({ id: v.string(), name: v.string() });
 const Comment = v.object({ id: v.string(), issue: v.string(), text: v.string(), created: v.number() });
+const FileId = v.pipe(v.string(), v.regex(/^[0-9a-f]{32}$/));
+const Attachment = v.object({ id: FileId, issue: v.string(), name: v.string(), type: v.string() });
 const Issue = v.object({
   id: v.pipe(v.string(), v.regex(/^[\w-]{1,64}$/)),
   title: v.string(),
   state: v.picklist(STATES),
   priority: v.picklist(PRIORITIES),
   created: v.number(),
+  number: v.optional(v.number()),
 });
 // A user can write many keys, but only one of them counts for an issue.
 const Vote = v.pipe(
@@ -29,7 +33,7 @@ const Vote = v.pipe(
 
 export const pagesOf = (id: string) => db.documents(`docs/project:${id}:pages`, { schema: Page });
 
-/** Returns the collections of a project, and keeps all of them in this browser. */
+/** Returns the collections of a project, and keeps all but its files in this browser. */
 export const projectOf = ({ id, role, public: isPublic }: Membership, me: string) => ({
   id,
   me,
@@ -42,6 +46,8 @@ export const projectOf = ({ id, role, public: isPublic }: Membership, me: string
   comments: db.documents(`docs/project:${id}:comments`, { schema: Comment }),
   votes: db.documents(`docs/project:${id}:votes`, { schema: Vote }),
   texts: db.collection(`docs/project:${id}:texts`),
+  attachments: db.documents(`docs/project:${id}:attachments`, { schema: Attachment }),
+  files: files(db, `files/project:${id}:attachments`),
 });
 
 export type Project = ReturnType<typeof projectOf>;
