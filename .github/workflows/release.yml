@@ -18,6 +18,8 @@ jobs:
       - run: scripts/test release
         timeout-minutes: 180
       - uses: actions/upload-artifact@v7
+        with: { name: site, path: target/site, if-no-files-found: error, overwrite: true }
+      - uses: actions/upload-artifact@v7
         if: failure()
         with: { name: test-logs, path: target/test-logs, overwrite: true }
 
