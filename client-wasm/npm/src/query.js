@@ -17,7 +17,7 @@ const isScalar = (value) => termOf(value) && (typeof value !== 'number' || Numbe
 // What a member or an operand must be, and the remedy if it is not.
 const TEXT = [isText, 'use a string'];
 const BOOLEAN = [(value) => typeof value === 'boolean', 'use true or false'];
-const SCALAR = [isScalar, 'use a string, a number, a boolean or null; for one of several values, use {"in": [...]}'];
+const SCALAR = [isScalar, 'use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}'];
 const CHOICES = [(value) => Array.isArray(value) && value.every(isScalar), 'use an array of strings, numbers, booleans or null'];
 const PATHS = [(value) => listOf(value).length > 0 && listOf(value).every(isText), 'name one or more fields, as in ["price", "customer.city"]'];
 const MEMBERS = {

@@ -284,6 +284,7 @@ pub const QUERY_BYTES_MAX: usize = 64 << 10;
 
 const WHERE_EXAMPLE: &str = r#"{"done": false, "due": {"lt": 20}}"#;
 const OPERATORS: &str = "eq, ne, lt, le, gt, ge, prefix, in or exists";
-const NOT_A_SCALAR: &str = r#"use a string, a number, a boolean or null; for one of several values, use {"in": [...]}"#;
+const NOT_A_SCALAR: &str =
+    r#"use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}"#;
 const UNKNOWN_MEMBER: &str = "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, \
      select, count, sum, min and max";
