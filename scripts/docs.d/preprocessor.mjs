@@ -55,7 +55,8 @@ function chaptersOf(items) {
 function resolve(from, link) {
   let file = join(dirname(from), link, '.');
   if (GENERATED[file]) return GENERATED[file];
-  if (tracked.includes(`${file}/README.md`)) file += '/README.md';
+  const readme = join(file, 'README.md');
+  if (tracked.includes(readme)) file = readme;
   if (!tracked.includes(file) && !filesIn(file).length) throw new Error(`${from}: ${link} is not in the repository`);
   if (!file.startsWith('docs/') && !pages.has(file)) add(sources, file, file);
   return sitePath(file);

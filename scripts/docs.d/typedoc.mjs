@@ -2,7 +2,7 @@
 
 import { readFileSync } from 'node:fs';
 import { basename } from 'node:path';
-import { Application, Converter, ReflectionKind } from 'typedoc';
+import { Application, Comment, Converter, ReflectionKind } from 'typedoc';
 
 const { name, exports } = JSON.parse(readFileSync('client-wasm/npm/package.json', 'utf8'));
 // The import of each declaration file. If several share one, the first counts.
@@ -10,19 +10,29 @@ const imports = {};
 for (const [path, { types }] of Object.entries(exports)) {
   if (types) imports[basename(types, '.d.ts')] ??= name + path.slice(1);
 }
+const source = (file) => `client-wasm/npm/src/${file}.d.ts`;
 
 const typedoc = await Application.bootstrap({
   name: 'Shoal for JavaScript',
-  entryPoints: Object.keys(imports).map((file) => `client-wasm/npm/src/${file}.d.ts`),
+  entryPoints: Object.keys(imports).map(source),
   tsconfig: 'scripts/docs.d/tsconfig.json',
   readme: 'none',
   disableSources: true,
   excludeExternals: true,
+  navigation: { includeFolders: false },
+  useFirstParagraphOfCommentAsSummary: true,
 });
 typedoc.converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
-  for (const module of project.getChildrenByKind(ReflectionKind.Module)) module.name = imports[module.name];
+  for (const module of project.getChildrenByKind(ReflectionKind.Module)) {
+    // The comment that opens a file describes its module.
+    const header = readFileSync(source(module.name), 'utf8').match(/^\/\*\*([^]*?)\*\//)?.[1];
+    if (header) module.comment ??= new Comment([{ kind: 'text', text: header.replace(/^ \* ?/gm, '').trim() }]);
+    module.name = imports[module.name];
+  }
 });
 
 const project = await typedoc.convert();
-if (project) await typedoc.generateDocs(project, process.argv[2]);
-if (!project || typedoc.logger.hasErrors()) process.exit(1);
+if (!project) process.exit(1);
+typedoc.validate(project);
+await typedoc.generateDocs(project, process.argv[2]);
+if (typedoc.logger.hasErrors()) process.exit(1);
