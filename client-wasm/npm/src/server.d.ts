@@ -402,3 +402,4 @@ export class SigningKey {
  * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also covers `ada:x`.
  */
 export function grant(texts: TemplateStringsArray, ...names: string[]): string;
+export type { Files } from './files-remote.js';
