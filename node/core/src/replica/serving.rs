@@ -264,15 +264,12 @@ impl<T: Clone> Replica<T> {
                 self.read(cx, &HintKey { target: *target, place }.row_key(partition), WantedCopy::default())
             }
             ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
-            ReplicaRequest::Watch(
-                watch @ (WatchRequest::Changes { after, wait_ms, watch_number, .. }
+            &mut ReplicaRequest::Watch(
+                ref watch @ (WatchRequest::Changes { after, wait_ms, watch_number, .. }
                 | WatchRequest::PartitionChanges { after, wait_ms, watch_number, .. }),
             ) => {
-                let wait = WatchEnd {
-                    until: now.instant + Duration::from_millis((*wait_ms).into()),
-                    watch_number: *watch_number,
-                };
-                self.watch(cx, watch, *after, wait);
+                let wait = WatchEnd { until: now.instant + Duration::from_millis(wait_ms.into()), watch_number };
+                self.watch(cx, watch, after, wait);
                 Ok(())
             }
             ReplicaRequest::Watch(WatchRequest::Cancel { watch_number, .. }) => {
