@@ -73,8 +73,11 @@ pub enum WriteRefusal {
         rule: String,
     },
     /// An expiry is a delete at a later time.
-    #[error("this role cannot choose an expiry")]
+    #[error("this role cannot choose an expiry, or create a key of whose `ttl` more than half has passed")]
     Expiry,
+    /// The write removes events that may still arrive, with any content.
+    #[error("this role cannot replace writes that no replica has; read the key again, and repeat the write")]
+    UnknownEvents,
     /// A fencing token would stay, and refuse the writes of others.
     #[error("this role cannot use a fencing token")]
     Fence,
@@ -123,7 +126,9 @@ impl Restriction {
             (Self::Create(_), _) => return only("put with `if_absent`"),
             (Self::Fields(_), _) => return only("patch, or put with `if_absent`"),
         };
-        if value.expires_at.is_some() && !is_default_expiry(spec, value.expires_at, wall) {
+        // The expiry of a patch would replace that of the whole key.
+        let is_patch = matches!(change, Change::Patch { .. });
+        if value.expires_at.is_some() && (is_patch || !is_default_expiry(spec, value.expires_at, wall)) {
             return Err(WriteRefusal::Expiry);
         }
 

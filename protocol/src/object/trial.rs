@@ -76,7 +76,7 @@ impl<'a> TrialWrite<'a> {
 
     /// Checks that each value has the expiry of its keyspace, or one that its document or its field has now.
     pub(crate) fn check_expiries(&self) -> Result<(), WriteRefusal> {
-        let (conflict, date) = (self.spec.conflict(), self.content.hlc_max().wall().min(self.wall));
+        let (conflict, date) = (self.spec.conflict(), self.ttl_start());
         let of_document = self.before.document_lifetime(conflict, self.wall).map(|lifetime| lifetime.expires_at);
 
         let mut places = vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
@@ -94,6 +94,15 @@ impl<'a> TrialWrite<'a> {
             places.extend(new.map.iter().map(|(name, field)| (field, old.and_then(|old| old.map.get(name)))));
         }
         Ok(())
+    }
+
+    /// Returns the time from which the `ttl` must count. An offline write looks like a backdated one. So a new document or value
+    /// must have half of its lifetime left, or its author could let it expire at will, and create it again.
+    fn ttl_start(&self) -> WallTime {
+        let date = self.content.hlc_max().wall().min(self.wall);
+        let is_new = self.is_absent(self.before) || self.content.map.get(&MARKER_FIELD.to_owned()).is_some();
+        let ttl_s = self.spec.ttl_s().or(self.spec.ttl_max_s()).filter(|_| is_new);
+        ttl_s.map_or(date, |ttl_s| date.max(WallTime(self.wall.0.saturating_sub(1_000 * u64::from(ttl_s) / 2))))
     }
 
     /// Known dots do not prove a repetition, because a reused dot can carry a greater value.
@@ -150,9 +159,9 @@ fn json_text(value: &Value) -> Option<&str> {
 
 /// Checks the content at the top level, or in a parent of listed fields.
 fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), WriteRefusal> {
-    let (own, is_top) = (own_part(body), path.is_empty());
-    let is_object = if is_top { own.is_empty() } else { is_empty_object(&own) };
-    if !is_object {
+    let is_top = path.is_empty();
+    // Even `{}` would hide the fields that a concurrent write with an earlier date puts here.
+    if !own_part(body).is_empty() {
         return Err(WriteRefusal::no_object(path));
     }
     for (name, field) in body.map.iter() {

@@ -91,7 +91,7 @@ fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothin
 fn merging_and_consistent_keyspaces_take_the_same_json() {
     for (json, expected) in [
         (r#"{"title":"\u00e4ä","defects":9,"tags":["a","b"],"extra":{"a":{"b":1}},"place":{"city":"x"}}"#, "Ok"),
-        (r#"{"title":null,"votes":-1.5,"place":{}}"#, "Ok"),
+        (r#"{"title":null,"votes":-1.5}"#, "Ok"),
         (r#"{"state":null}"#, "Unlisted"),
         (r#"{"place":{"zip":1}}"#, "Unlisted"),
         (r#"{"place.city":"x"}"#, "Unlisted"),
@@ -134,7 +134,7 @@ fn no_form_of_write_changes_an_unlisted_field() {
         (at("state", Operation::SetRemove { element: Element::Int(1) }), "Unlisted"),
         (at(MARKER_FIELD, value("1")), "Unlisted"),
         (at("state", Operation::CounterReset), "ChangesUnlisted"),
-        (at("place", value("{}")), "ChangesUnlisted"),
+        (at("place", value("{}")), "Unfit"),
         (at(MARKER_FIELD, value("{}")), "ChangesUnlisted"),
         (at(MARKER_FIELD, Operation::Delete), "ChangesUnlisted"),
         (patch(r#"{"place":null}"#), "ChangesUnlisted"),
@@ -178,6 +178,36 @@ fn an_expiry_is_that_of_the_keyspace_or_of_the_document() {
     let expired = served(&absent, &expiring(put(r#"{"state":1}"#), Some(0)));
     for restriction in [CREATE, fields()] {
         assert_eq!(judge(&restriction, &expired, &delta(USER, &expired, &put("{}"))), "Ok");
+    }
+}
+
+#[test]
+fn a_new_record_has_half_of_its_ttl_left() {
+    let (absent, spec, mut operation) = (Object::default(), SPEC.with_ttl(Some(900)), put("{}"));
+    spec.prepare(&mut operation, NOW).unwrap();
+    let created = delta(USER, &absent, &operation);
+    for restriction in [CREATE, fields()] {
+        for (before, age_s, expected) in [(&absent, 450, "Ok"), (&absent, 520, "Expiry"), (&created, 890, "Ok")] {
+            let trial = TrialWrite::new(before, &created, &spec, WallTime(NOW.0 + 1_000 * age_s));
+            assert_eq!(name(restriction.check(&trial)), expected, "{age_s}");
+        }
+    }
+}
+
+#[test]
+fn a_parent_takes_no_value_that_could_hide_a_concurrent_write() {
+    let before = served(&Object::default(), &put(r#"{"place":{"city":"x"}}"#));
+    for (operation, expected) in [(put(r#"{"place":{}}"#), "Unfit"), (patch(r#"{"place":{"city":null}}"#), "Ok")] {
+        assert_eq!(judge(&fields(), &before, &delta(USER, &before, &operation)), expected);
+    }
+}
+
+#[test]
+fn a_patch_keeps_the_expiry_of_a_consistent_key() {
+    for (expires_at, expected) in [(None, "Ok"), (Some(WallTime(NOW.0 + 900_000)), "Expiry")] {
+        let patch = Value { expires_at, ..Value::json("{}") };
+        let change = Change::Patch { patch, filter: None, condition: Condition::Always };
+        assert_eq!(name(fields().check_change(&change, &SPEC.with_ttl(Some(900)), NOW)), expected);
     }
 }
 

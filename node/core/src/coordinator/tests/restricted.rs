@@ -63,6 +63,30 @@ fn every_form_of_a_create_needs_a_quorum_that_lacks_the_key() {
 }
 
 #[test]
+fn a_create_cannot_remove_the_write_of_a_gap() {
+    let event = |n| Context::from_iter([Dot { actor: Actor::session(20_000, 2), n }]);
+    let (mut scene, mut delta, held) = (Scene::new(), put(1), Object::of_context(event(2)));
+    delta.merge_into(&Object::of_context(event(1)));
+    let contexts = vec![EncodedContext::seal(&scene.keys, &place(), held.context())];
+    start(&mut scene, DataRequest::Write(client::Write { contexts, ..bound(delta.encode()) }));
+    read(&mut scene, &held);
+    scene.respond(3, scene.state(&held));
+    assert_eq!(refusal(&scene), Some("forbidden"), "{}", scene.trace);
+}
+
+#[test]
+fn a_create_waits_for_the_quorum_of_its_keyspace() {
+    let mut scene = Scene::new();
+    start(&mut scene, write(Some(1)).into());
+    read(&mut scene, &Object::default());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    assert!(scene.response.is_none(), "{}", scene.trace);
+    scene.respond(2, applied());
+    assert!(matches!(scene.response, Some(Ok(_))), "{}", scene.trace);
+}
+
+#[test]
 fn the_fallback_of_a_numbered_create_is_tried_again() {
     let mut scene = Scene::new();
     start(&mut scene, DataRequest::Numbered { operate: Box::new(weak_put()), number: 1 });

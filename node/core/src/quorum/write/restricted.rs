@@ -3,7 +3,7 @@
 //! Shape: a delta or a context can name any part of a key, so its form proves nothing. The coordinator reads the key, with
 //! all that the write names, and tries the write on that copy.
 //! Source: docs/design/login.md#restricted-writes.
-//! Invariants: the write starts only if the trial meets a restriction. It then removes nothing that the copy lacked.
+//! Invariants: the write starts only if the trial meets a restriction. Only `delete` can remove what the copy lacked.
 
 use shoal_protocol::access::{Restriction, WriteRefusal};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
@@ -78,17 +78,19 @@ impl Write {
         let (spec, wall) = (&validate::keyspace(cluster, self.place.keyspace)?.spec, cluster.now.wall);
         let found = match read {
             Ok(ClientResponse::Got(got)) => decode(&got.object)?,
-            // Events that no replica has any more must not block the write.
             Err(RequestError::ContextLost { object }) => decode(object)?,
             Err(error) => return Err(error.clone()),
             Ok(_) => return Err(UNREADABLE),
         };
 
+        // A sealed context also proves its gaps, and the write of a gap can be in a hint or on its way.
+        let lacks_events = read.is_err();
         let delta = self.pin_to(&found, wall)?;
         let trial = TrialWrite::new(&found, &delta, spec, wall);
         Restriction::check_any(&pending.restrictions, |restriction| match restriction.check(&trial) {
             Err(WriteRefusal::Exists) if Rule::CreatesNeedAbsentKeys.is_broken() => Ok(()),
             Err(WriteRefusal::ChangesUnlisted { .. }) if Rule::UnlistedFieldsStay.is_broken() => Ok(()),
+            Ok(()) if lacks_events && *restriction != Restriction::Delete => Err(WriteRefusal::UnknownEvents),
             verdict => verdict,
         })
     }
