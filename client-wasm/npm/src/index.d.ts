@@ -102,7 +102,7 @@ export interface Status {
    * - `other-user`: the same, because the token belongs to another account.
    */
   readonly auth: 'unknown' | 'ok' | 'anonymous' | 'needs-login' | 'other-user';
-  /** The `{user}` of the policy: 32 hex digits. It is stored. `null` before the account's first connection, and without an issuer. */
+  /** The `{user}` of the policy: 32 hex digits. It is stored. `null` without an issuer, and at an account's first start: await `synced()` then. */
   readonly user: string | null;
   /** `failing`: the browser stores nothing, usually for lack of space. New writes fail with `storage`, and stored ones wait. */
   readonly storage: 'ok' | 'failing';
@@ -146,7 +146,10 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * `no_token`, `unauthenticated`, `other_user` or `offline`.
    */
   refreshToken(): Promise<void>;
-  /** Resolves when the client is online and no write waits for a node. Until then, `status` says why. */
+  /**
+   * Resolves when the client is online and no write waits for a node. Until then, `status` says why. Afterwards `status.user` is set, if
+   * the account has an issuer. Unless it is stored, that takes one HTTP request, whose error fails the call.
+   */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
   /** Asks the browser not to delete the stored data. Call it after a click. */
   persist(): Promise<boolean>;

@@ -277,10 +277,12 @@ export class Shoal extends Observable {
     }
   }
 
-  // Resolves when no write waits for a node.
-  synced({ signal } = {}) {
+  // Resolves when no write waits for a node, and the user is known.
+  async synced({ signal } = {}) {
     for (const flush of this.flushers) flush();
-    return this.until(() => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online', signal);
+    await this.until(() => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online', signal);
+    this.#save();
+    if (this.#options.hasUser && !('user' in this.#saved)) this.#save({ user: (await request(this.http, 'me', signal)).user });
   }
 
   // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.

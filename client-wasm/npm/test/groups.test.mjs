@@ -29,6 +29,7 @@ async function client(t, name) {
   const db = open({ nodes: cluster.url(0), token: name && (await tokenOf(name)) });
   t.after(() => db.close({ force: true }));
   await db.synced();
+  assert.match(`${db.status.user}`, name ? /^[0-9a-f]{32}$/ : /^null$/);
   return db;
 }
 
