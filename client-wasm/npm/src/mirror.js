@@ -23,8 +23,9 @@ export class Mirror {
   #staged = new Map();
   // By how many milliseconds the cluster's clock is ahead.
   skew = 0;
-  // The error that keeps all collections from loading.
+  // The errors that keep all collections from loading: from nodes, and also from the store.
   problem;
+  failure;
   isOver = false;
 
   // `request(collections)` asks the leading tab for collections, each as [keyspace, name].
@@ -153,13 +154,18 @@ class Rows extends Observable {
     return this.has(this.range);
   }
 
+  // Until the leading tab has reported the collection, there may be a stored copy, which needs no node.
+  get #problem() {
+    return this.source.failure || ((this.isTold || this.isOver) && this.source.problem);
+  }
+
   get error() {
-    return this.nodeError || (this.isKept && !this.isComplete && this.source.problem) || null;
+    return this.nodeError || (this.isKept && !this.isComplete && this.#problem) || null;
   }
 
   // The error that waiting does not cure.
   get failure() {
-    return this.refusal || (!this.source.problem?.retryable && this.source.problem);
+    return this.refusal || (!this.#problem?.retryable && this.#problem);
   }
 
   get state() {

@@ -449,6 +449,7 @@ export class Shoal extends Observable {
     const obstacle = this.#failure ?? (state === 'closed' ? state : ((leads || this.#hasOffered) && OBSTACLES[auth]) || OBSTACLES[state]);
     if (obstacle === this.#obstacle) return;
     this.#obstacle = obstacle;
+    this.#mirror.failure = this.#failure;
     this.#mirror.problem = this.#failure ?? (obstacle && new ShoalError(obstacle, problem ?? state));
     for (const [{ rows }] of this.#paths.values()) rows.changed();
     this.changed();

@@ -130,3 +130,14 @@ test('another tab gets a large collection in slices, with the changes made meanw
   await rows.until(() => rows.isComplete);
   assert.deepEqual([types, [...'abcde'].map((key) => rows.get(key).view[0].value)], [['pages', 'pages', 'state'], [2, 1, 1, 1, 1]]);
 });
+
+test('without a login, a collection fails only when the leading tab has reported that there is no copy', () => {
+  for (const [listed, state] of [[ALL, 'cached'], [undefined, 'failed']]) {
+    const mirror = Object.assign(new Mirror(() => {}), { problem: { code: 'unauthenticated' } });
+    const rows = mirror.collection('app', 'list');
+    rows.keep(ALL);
+    assert.deepEqual([rows.state, rows.error], ['loading', null]);
+    tell(rows, { isWhole: true, listed });
+    assert.equal(rows.state, state);
+  }
+});
