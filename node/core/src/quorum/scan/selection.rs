@@ -199,7 +199,7 @@ impl Selection {
             paths.retain(|path| Some(path) == self.query.order_path());
         }
         let would_serve = |Index { spec, .. }: &Index| {
-            spec.paths == paths && self.collection.as_ref().map_or(spec.across, |collection| spec.covers(collection))
+            spec.paths == paths && self.top_collection().map_or(spec.across, |collection| spec.covers(collection))
         };
         if self.indexes(cluster).iter().any(|index| would_serve(index) && self.can_miss_rows(cluster, index.id)) {
             let reason =
