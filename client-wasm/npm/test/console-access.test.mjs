@@ -91,6 +91,8 @@ test('collections form a sorted tree, and the content of a closed branch is skip
   const listed = [];
   page.on('response', (response) => response.url().includes('sorted=') && listed.push(response.text()));
   await follow('Data');
+  // So few keys fill no memtable, and are counted all the same.
+  await page.locator('#keyspaces tr', { hasText: 'docs' }).getByRole('cell', { name: String(names.length), exact: true }).waitFor();
   await follow('docs');
   await sees('zoo');
   assert.deepEqual(await page.locator('.tree > li').allTextContents(), ['news', 'site', 'site:', 'zoo']);

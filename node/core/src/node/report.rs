@@ -56,7 +56,11 @@ impl Node {
         PeerResponse::Members(self.report_view(now).members_report(now))
     }
 
-    pub(super) fn repair_report(&self, now: Instant) -> PeerResponse {
+    /// Reports on repair, with totals. Those of a later report include the present writes.
+    pub(super) fn repair_report(&mut self, now: Instant) -> PeerResponse {
+        for (_, replica) in self.cells.iter_mut() {
+            replica.store_mut().refresh_row_stats();
+        }
         PeerResponse::Report(Box::new(self.report_view(now).repair_report(now)))
     }
 

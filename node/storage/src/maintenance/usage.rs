@@ -51,4 +51,15 @@ impl Store {
     pub fn flush_soon(&mut self) {
         self.sweeper.want_flush();
     }
+
+    /// Calls `flush_soon` if the memtables are a noticeable part of the data, which `row_stats` would lack.
+    pub fn refresh_row_stats(&mut self) {
+        let counted_bytes: u64 = self.row_stats().keyspaces.values().map(|counts| counts.bytes).sum();
+        if self.memtables_bytes() as u64 > counted_bytes / UNCOUNTED_PART {
+            self.flush_soon();
+        }
+    }
 }
+
+/// Statistics may lack this part of a store. So looking at those of a large one causes no small flushes.
+const UNCOUNTED_PART: u64 = 100;
