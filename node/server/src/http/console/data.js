@@ -2,7 +2,7 @@
 
 import { dataHref, encoded, fetchJson, query, readable } from './api.js';
 import { documents } from './documents.js';
-import { bytes, card, faint, form, input, link, make, number, short, table } from './dom.js';
+import { bytes, card, faint, form, input, link, make, number, short, table, update } from './dom.js';
 import { showIndexes } from './indexes.js';
 import { keyPage } from './key.js';
 import { paged } from './paging.js';
@@ -35,7 +35,7 @@ export async function dataPage(page, parts, parameters) {
 
 async function keyspaces(page) {
   // The sizes need the grant read:*.
-  const [all, held] = await Promise.all([fetchJson('/v1/keyspaces'), fetchJson('/v1/totals').catch(() => undefined)]);
+  let [all, held] = await Promise.all([fetchJson('/v1/keyspaces'), fetchJson('/v1/totals').catch(() => undefined)]);
   if (all.length === 0) {
     page.append(card(null, 'There is no keyspace yet. Create one with ', make('code', {}, 'shoal keyspace create app --conflict siblings'), '.'));
     return;
@@ -46,7 +46,14 @@ async function keyspaces(page) {
     return [link(dataHref([encoded(name)]), name), ...sizes, n, consistent ? 'serialized (consistent)' : CONFLICTS[conflict]];
   };
   const heads = ['Keyspace', 'Keys', 'Size of all replicas', 'Replicas', 'Concurrent writes'];
-  page.append(card(null, table(heads, all.map(cells), { id: 'keyspaces' }), held && totalsRemark(held)));
+  const place = page.appendChild(card(null));
+  const show = () => update(place, table(heads, all.map(cells), { id: 'keyspaces' }), held && totalsRemark(held));
+  show();
+  // The nodes count their latest writes a few seconds after they are asked.
+  return held && (async () => {
+    held = await fetchJson('/v1/totals').catch(() => held);
+    show();
+  });
 }
 
 function collections(place, parts, prefix, sizes) {
