@@ -14,6 +14,7 @@ const BACKOFF_MAX_MS = 30_000;
 // A live query outlasts its last subscriber by this time, because iterators and components often subscribe again.
 const LINGER_MS = 2000;
 const NAMES_COUNT = 1000;
+const LIVE_ROWS_COUNT = 100;
 
 const subtrees = new WeakMap();
 
@@ -86,7 +87,15 @@ class Subtree {
   }
 
   live(query = {}) {
-    return this.#lives(stringify(query), () => new LiveRows(this.#db, this.#changes, (signal) => this.find(query, { signal })));
+    return this.#lives(stringify(query), () => new LiveRows(this.#db, this.#changes, (signal) => this.#findFull(query, signal)));
+  }
+
+  // A page ends early at its deadline. A live query has no cursor, so it would seem to have no further rows.
+  async #findFull(query, signal) {
+    const limit = query.limit ?? LIVE_ROWS_COUNT;
+    const page = await this.find({ ...query, limit }, { signal });
+    if (page.cursor && page.rows.length < limit) throw new ShoalError('timeout', 'the query examines too many rows; add an index');
+    return page;
   }
 }
 
