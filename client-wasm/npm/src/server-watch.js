@@ -48,6 +48,8 @@ async function* follow(transport, request, position, begin) {
       error = thrown;
     }
     position = stream.position;
+    // A stream can outlive its token. The next one has a new token, or is refused.
+    if (stream.hasOpened && error?.code === 'unauthenticated') error = undefined;
 
     // Every stream ends after a while, so that is no failure yet.
     const hasWorked = error?.problem ? stream.ageMs > PROVEN_MS : stream.hasDelivered || stream.ageMs > SILENCE_MS;
@@ -65,6 +67,7 @@ async function* follow(transport, request, position, begin) {
 
 // One connection.
 class Stream {
+  hasOpened = false;
   hasDelivered = false;
   // The time from the response to its latest bytes.
   ageMs = 0;
@@ -87,6 +90,7 @@ class Stream {
         throw new ShoalError('bad_request', `${url.pathname} is neither a collection nor a keyspace`);
       }
 
+      this.hasOpened = true;
       const [reader, decoder, openedAt] = [response.body.getReader(), new TextDecoder(), performance.now()];
       for (let chunk; !(chunk = await receive(() => reader.read())).done; ) {
         this.ageMs = performance.now() - openedAt;

@@ -95,6 +95,22 @@ test('a watch leaves a silent node after its last whole event, and fails when no
   await assert.rejects(world.run(changes.next()), { code: 'offline' });
 });
 
+test('a watch that outlives its token continues with a new one, unless that is refused', async (t) => {
+  let token = 'old';
+  const world = start(t, {}, { token: () => token });
+  await world.shoal.get('k/a/b');
+  const text = 'id: 1\nevent: caught_up\ndata: {}\n\nevent: error\ndata: {"code":"unauthenticated"}\n\n';
+  world.eu1 = () => new Response(text, { headers: { 'content-type': 'text/event-stream' } });
+  const changes = world.shoal.watch('k');
+  await changes.next();
+  token = 'new';
+  await changes.next();
+  assert.deepEqual(world.sent.at(-1).headers, { accept: 'text/event-stream', 'last-event-id': '1', authorization: 'Bearer new' });
+
+  world.eu1 = () => Response.json({ code: 'unauthenticated' }, { status: 401 });
+  await assert.rejects(changes.next(), { code: 'unauthenticated' });
+});
+
 test('a transaction has the conventions of its client', async (t) => {
   const world = start(t);
   world.eu1 = (path) => (path === 'transaction' ? { results: [{ version: null }] } : undefined);
