@@ -5,7 +5,7 @@
 
 import { ShoalError } from './errors.js';
 import * as format from './files-format.js';
-import { only } from './server-call.js';
+import { Call, only } from './server-call.js';
 
 // A node reads the values also for a listing of keys, so a long page would read the chunks that a walk wants to skip.
 const WALK_KEYS = 16;
@@ -22,17 +22,22 @@ export class Files {
 
   async put(data, options = {}) {
     const keys = this.#keys(options, 'name type prefix');
-    const file = { ...format.describe(data, options), size: 0, ...(await keys.begin()) };
+    const file = { ...format.describe(data, options), size: 0 };
+    const chunks = format.chunksOf(data);
     try {
-      for await (const chunk of format.chunksOf(data)) {
+      // Reading begins before any wait, because a stream of Node.js that fails without a reader ends the process.
+      let chunk = await nextOf(chunks, options.signal);
+      Object.assign(file, await keys.begin());
+      for (; chunk; chunk = await nextOf(chunks, options.signal)) {
         file.size = format.checkSize(file.size + chunk.length);
         file.sha256.push(await keys.append(file, chunk));
       }
       await keys.commit(file);
       return format.infoOf(file);
     } catch (error) {
+      chunks.return().catch(() => {});
       // A sweep deletes the chunks that this leaves.
-      await this.delete(file.id, { timeoutMs: options.timeoutMs }).catch(() => {});
+      if (file.upload) await this.delete(file.id, { timeoutMs: options.timeoutMs }).catch(() => {});
       throw error;
     }
   }
@@ -230,6 +235,9 @@ export class FileKeys {
     return body;
   }
 }
+
+// Returns the next chunk; nothing at the end. A source that has stalled does not delay an abort.
+const nextOf = async (chunks, signal) => (await new Call(format.DAY_MS, signal).wait('the content of the file', () => chunks.next())).value;
 
 const ignoring = (code) => (error) => {
   if (error?.code !== code) throw error;

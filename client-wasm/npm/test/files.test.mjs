@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { createHash, randomBytes } from 'node:crypto';
-import { readFileSync } from 'node:fs';
+import { createReadStream, readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { open as openReplica } from 'shoal-client';
 import { files } from 'shoal-client/files';
@@ -73,6 +73,18 @@ test('bad input stores nothing, and a failed upload takes its chunks back', asyn
   }
   await assert.rejects(store.put(breaking()), /broken pipe/);
   assert.deepEqual(await keysOf('docs/bad'), []);
+});
+
+test('an upload fails with the error of its source, and can be aborted while that stalls', async () => {
+  const [store, stop] = [server.files('docs/stalled'), new AbortController()];
+  await assert.rejects(store.put(createReadStream('no-such-file')), { code: 'ENOENT' });
+
+  async function* stalling() {
+    yield randomBytes(CHUNK);
+    await new Promise(() => stop.abort());
+  }
+  await assert.rejects(store.put(stalling(), { signal: stop.signal }), { name: 'AbortError' });
+  assert.deepEqual(await keysOf('docs/stalled'), []);
 });
 
 test('a reader trusts neither the type, nor the chunks, nor the manifest', async () => {
