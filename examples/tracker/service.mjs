@@ -25,7 +25,7 @@ async function numberIssue(collection, key) {
 
 async function sweep() {
   for await (const { id, kind } of shoal.groups()) {
-    if (kind === 'project') await shoal.files(`files/project:${id}:attachments`).sweep();
+    if (kind === 'project') await shoal.files(`files/project:${id}:attachments`).sweep().catch(console.error);
   }
 }
 
