@@ -7,6 +7,7 @@ import { paged } from './paging.js';
 
 const state = (group) => (group.deleted ? badge('deleted', 'bad') : group.public ? badge('public', 'warn') : badge('private'));
 const tools = (...forms) => make('div', { class: 'tools' }, forms);
+const apart = (...sides) => make('div', { class: 'line apart' }, sides.map((side) => make('div', { class: 'line' }, side)));
 
 // Returns a field for one of the policy's names. They are unknown to a token that cannot read the policy.
 function choice(name, label, names, value) {
@@ -57,7 +58,7 @@ function groupPage(page, id, policy, notice) {
     const publish = changing(() => (group.public || confirm('Give everyone the role “public”?')) && ['PATCH', '', { public: !group.public }]);
     const end = changing(() => confirm('End all rights in this group for good?') && ['DELETE', '']);
     const actions = [button(group.public ? 'Unpublish' : 'Publish', publish, { class: 'quiet' }), button('Delete group', end, { class: 'danger' })];
-    body.replaceChildren(card(null, make('div', { class: 'line' }, title, actions)), membersCard(group, role, changing), invitationsCard(group, role, changing), data);
+    body.replaceChildren(card(null, apart(title, actions)), membersCard(group, role, changing), invitationsCard(group, role, changing), data);
   }
   return show();
 }
@@ -90,7 +91,7 @@ function invitationsCard({ id, invitations }, role, changing) {
     open.email ?? faint('anyone with the code'),
     open.role,
     open.inviter ? userLink({ user: open.inviter }) : faint('an operator or a service'),
-    [new Date(open.expires_at_ms).toLocaleString(), ' ', button('Withdraw', changing(() => ['DELETE', `/invitations/${open.id}`]), { class: 'danger' })],
+    apart(new Date(open.expires_at_ms).toLocaleString(), button('Withdraw', changing(() => ['DELETE', `/invitations/${open.id}`]), { class: 'danger' })),
   ];
   const list = invitations.length > 0 ? table(['For', 'Role', 'By', 'Until'], invitations.map(cells), { id: 'invitations' }) : faint('No invitation is open.');
   return card('Invitations', tools(form(invite, input('email', 'Only for this address (optional)', { type: 'email' }), role(), make('button', {}, 'Invite'))), list);

@@ -6,13 +6,20 @@ import { badge, card, faint, form, input, make, remark, sentence, table, withCod
 
 const SECTIONS = { issuer: ['Issuer', 'Setting', 'Value'], group: ['Group', 'Role', 'Grants and included roles'], fields: ['Fields', 'Field', 'Limits'] };
 
+// Shows a table as the policy's file does, with its type first: `type = "string", max_bytes = 20`.
+function settingText(value) {
+  if (value?.constructor !== Object) return String(value);
+  const entries = Object.entries({ type: undefined, ...value }).filter(([, one]) => one !== undefined);
+  return entries.map(([name, one]) => `${name} = ${JSON.stringify(one)}`).join(', ');
+}
+
 export async function policyPage(page) {
   page.append(make('h1', {}, 'Policy'));
   const { policy, warnings } = await fetchJson('/v1/policy');
   const advice = withCode('`shoal policy apply FILE` replaces the policy.');
   if (Object.keys(policy).length === 0) return page.append(card(null, 'This cluster has no policy. ', advice));
 
-  const lines = (value) => [value].flat().map((one) => make('div', {}, code(typeof one === 'string' ? one : JSON.stringify(one))));
+  const lines = (value) => [value].flat().map((one) => make('div', {}, code(settingText(one))));
   const section = (title, heads, entries) => card(title, table(heads, entries.map(([name, value]) => [name, lines(value)]), { class: 'settings' }));
   const general = Object.entries(policy).filter(([name]) => !SECTIONS[name]);
   page.append(checkCard());

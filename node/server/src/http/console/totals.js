@@ -18,7 +18,7 @@ export function totalsCard() {
     // A node that restarts or falls silent takes its counts out of the sums.
     const rate = (kind) => (earlier?.responded === now.responded && now[kind] >= earlier[kind] ? `${number((1000 * (now[kind] - earlier[kind])) / (now.at - earlier.at))}/s` : faint('–'));
     const keys = [now.keyspaces.some(({ keys }) => keys === null) && 'at least ', number(total(now.keyspaces, ({ keys }) => keys ?? 0))];
-    update(content, table(['Keys', 'Size of all replicas', 'Reads', 'Writes'], [[keys, bytes(now.bytes), rate('reads'), rate('writes')]]), totalsRemark(now));
+    update(content, table(['Keys', 'Size of all replicas', 'Reads', 'Writes'], [[keys, bytes(now.bytes), rate('reads'), rate('writes')]], { class: 'record' }), totalsRemark(now));
     earlier = now;
   }
 

@@ -33,7 +33,7 @@ async function userPage(page, id) {
     location.hash = '#/users';
   });
 
-  const about = table(['Id', 'Verified e-mail', 'Issuer', 'Subject'], [[code(user), ...[email, issuer, subject].map(orDash)]]);
+  const about = table(['Id', 'Verified e-mail', 'Issuer', 'Subject'], [[code(user), ...[email, issuer, subject].map(orDash)]], { class: 'record' });
   const memberships = table(['Group', 'Kind', 'Role'], groups.map((group) => [groupLink(group), group.kind, group.role]), { id: 'groups' });
   page.append(
     make('h1', {}, link('#/users', 'Users'), faint(' / '), nameOf(profile)),
