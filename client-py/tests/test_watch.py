@@ -15,7 +15,7 @@ def error(code: str) -> str:
 
 
 class Watching(unittest.TestCase):
-    def watch(self, *streams: str, **options: str) -> Iterator[Change]:
+    def watch(self, *streams: str, position: str | None = None) -> Iterator[Change]:
         """Watches at two nodes, which send these streams in turn."""
         self.requests: list[httpx.Request] = []
 
@@ -25,7 +25,7 @@ class Watching(unittest.TestCase):
 
         client = Client("http://a,http://b", timeout=1e-9, transport=httpx.MockTransport(respond))
         client._cluster.regions.are_named = False
-        return client.watch("app/c", **options)
+        return client.watch("app/c", position=position)
 
     def test_the_position_of_a_change_does_not_pass_later_changes_that_arrived_with_it(self) -> None:
         changes = self.watch(f"{CHANGE}\n:\n\n{CHANGE}id: 2\n\nid: 3\n\n", position="1")
