@@ -44,7 +44,12 @@ export function Attachments({ project, issue }: { project: Project; issue: strin
           );
         })}
       </ul>
-      {canEdit && <input type="file" multiple aria-label="Attach files" onChange={({ target }) => attach(target)} />}
+      {canEdit && (
+        <label>
+          + Attach files
+          <input type="file" multiple aria-label="Attach files" onChange={({ target }) => attach(target)} />
+        </label>
+      )}
     </section>
   );
 }
