@@ -728,6 +728,20 @@ class EveryMethod(WithLoop):
     """Calls each public method of both clients."""
 
     CONDITIONAL = ("create", "replace", "add", "next", "lock", "commit", "snapshot", "transaction")
+    #: These methods concern no keyspace. cases.json calls them on real nodes.
+    ACCESS = {
+        "me": [],
+        "create_group": ["site"],
+        "show_group": ["group"],
+        "delete_group": ["group"],
+        "add_member": ["group", "user", "editor"],
+        "remove_member": ["group", "user"],
+        "invite": ["group", "editor"],
+        "groups": [],
+        "users": [],
+        "user_id": ["main", "ada"],
+        "delete_user": ["user"],
+    }
 
     async def failures(self, shoal: Client | AsyncClient, name: str, settings: dict[str, Any]) -> dict[str, str]:
         """Calls all methods on a new keyspace. Returns the codes of those that fail."""
@@ -767,12 +781,13 @@ class EveryMethod(WithLoop):
             "drop_index": [name, "a"],
             "watch": [scope],
             "collections": [name],
+            "files": [f"{name}/files"],
             "delete": [key],
             "clear": [scope],
             "drop_keyspace": [name],
             "close": [],
         }
-        self.assertEqual(set(arguments), {method for method in dir(shoal) if not method.startswith("_")})
+        self.assertEqual({*arguments, *self.ACCESS}, {method for method in dir(shoal) if not method.startswith("_")})
 
         failures = {}
         for method, given in arguments.items():
@@ -830,6 +845,19 @@ class EveryMethod(WithLoop):
             with self.subTest(client=client, **settings):
                 failures = await self.failures(client(urls, token=token, timeout=TIMEOUT), f"kind{number}", settings)
                 self.assertEqual(failures, self.refusals(settings))
+
+    async def test_none_for_groups_and_users_succeeds_at_another_program(self) -> None:
+        def respond(request: httpx.Request) -> httpx.Response:
+            if request.url.host == "proxy":
+                return httpx.Response(200, json={"name": "proxy"})
+            return httpx.Response(403, headers={"Content-Type": "application/problem+json"}, json={"code": "forbidden", "detail": ""})
+
+        clients: list[Any] = [Client, AsyncClient]
+        for client, (method, given) in itertools.product(clients, self.ACCESS.items()):
+            shoal = client("http://proxy,http://node", timeout=TIMEOUT, transport=httpx.MockTransport(respond))
+            shoal._cluster.node, shoal._cluster.regions.are_named = 0, False
+            with self.subTest(method, client=client), self.assertRaisesRegex(ShoalError, "forbidden|unknown"):
+                await self.finish(getattr(shoal, method)(*given))
 
     async def test_none_takes_the_response_of_another_program_for_that_of_a_node(self) -> None:
         foreign = [

@@ -387,8 +387,8 @@ class Cluster:
         response = yield Send(self.prepare(request, node, seconds))
         if isinstance(response, httpx.Response) and "Shoal-Region" in response.headers:
             self.regions.are_named = True
-        if isinstance(response, httpx.Response) and response.status_code == 204 and request.is_without_result:
-            return read({})
+        if isinstance(response, httpx.Response) and response.is_success and request.is_without_result:
+            return read({}) if response.status_code == 204 else Failure.foreign(response)
         if failure := Failure.of(response):
             return failure
         if self.regions.are_named is None:

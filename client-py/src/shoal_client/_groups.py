@@ -89,12 +89,16 @@ class Groups:
     def _change_group(self, verb: str, *parts: str, **content: object) -> Call[Json]:
         request = Request(verb, _path("groups", *parts), body=encode_json(content) if content else b"", repeat="counts_once")
         deadline, headers = self._cluster.deadline(), {"Shoal-Idempotency-Key": f"{secrets.token_hex(8)}:{time.time_ns() // 1000}"}
+
+        def read(response: Json) -> Json:
+            return response if request.is_without_result else _having(response, "id")
+
         try:
-            return (yield from self._cluster.request(replace(request, headers=headers), deadline, dict))
+            return (yield from self._cluster.request(replace(request, headers=headers), deadline, read))
         except ShoalError as error:
             if error.code != "idempotency_key_refused":
                 raise
-        return (yield from self._cluster.request(request, deadline, dict))
+        return (yield from self._cluster.request(request, deadline, read))
 
 
 class _Listing(Pages[Json]):

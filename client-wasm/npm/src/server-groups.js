@@ -63,7 +63,7 @@ export class Groups {
   }
 
   async deleteUser(id, options) {
-    await this.#transport.request({ method: 'DELETE', path: pathOf('users', id), repeat: 'counts_once' }, this.#transport.begin(only(options)));
+    await this.#transport.request({ method: 'DELETE', path: pathOf('users', id), repeat: 'counts_once', read: noContent }, this.#transport.begin(only(options)));
   }
 
   #read(path, member, options) {
@@ -71,7 +71,8 @@ export class Groups {
   }
 
   #change(method, parts, content, options) {
-    const request = { method, path: pathOf(...parts), body: stringify(content) };
+    const read = method === 'POST' ? (body) => having(body, 'id') : noContent;
+    const request = { method, path: pathOf(...parts), body: stringify(content), read };
     return this.#transport.decide((key) => ({ ...request, headers: { 'shoal-idempotency-key': key } }), this.#transport.begin(options));
   }
 }
@@ -84,4 +85,8 @@ export async function* responses(transport, request, member, options) {
     page = await transport.request({ ...request, method: 'GET', parameters: { ...request.parameters, cursor: page?.cursor }, read }, transport.begin(options));
     yield page;
   } while (page.cursor);
+}
+
+function noContent(body) {
+  if (body !== undefined) throw new TypeError('unexpected content');
 }

@@ -129,3 +129,9 @@ test('a mistake that JSON would hide is refused before anything is sent', async 
   assert.throws(() => new Client(undefined), { code: 'config' });
   assert.deepEqual(sent, []);
 });
+
+test('no change of a group or user succeeds at another program', async (t) => {
+  const { shoal, run } = start(t);
+  const calls = { createGroup: ['site'], invite: ['g', 'r'], addMember: ['g', 'u', 'r'], removeMember: ['g', 'u'], deleteGroup: ['g'], deleteUser: ['u'] };
+  for (const [name, given] of Object.entries(calls)) await assert.rejects(run(shoal[name](...given)), { code: 'unknown' }, name);
+});
