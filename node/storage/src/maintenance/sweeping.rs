@@ -190,7 +190,7 @@ impl Store {
             || self.next_pass().is_some();
         let may_have_work = running.is_none() && (*is_outdated || waits);
         let is_ready = self.progress.serving && self.rules.digest_key.is_some();
-        (is_ready && (may_have_work || *is_flush_wanted)).then_some(*next_at)
+        (is_ready && (may_have_work || *is_flush_wanted || self.memtables.is_aging())).then_some(*next_at)
     }
 
     /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for good, on all
@@ -222,6 +222,8 @@ impl Store {
             self.sweeper.is_flush_wanted = false;
             self.sweeper.flush_at = None;
             self.flush_all(out);
+        } else if has_free_space {
+            self.flush_when_old(now, out);
         }
 
         // The commits of one sweep after the other could keep such a page from ever being finished.

@@ -1,13 +1,15 @@
 //! Moving memtables into the rows.
 //!
-//! Shape: a memtable is frozen when it is full, or when a caller needs its content in the rows (`flush_all`).
+//! Shape: a memtable is frozen when it is full or old, or when a caller needs its content in the rows (`flush_all`).
 //! Once everything in it is synced, it is flushed piece by piece.
 //! Invariants: no memtable is flushed before it is synced and the digest key is set; a caller of `flush_all`
 //! waits only for the memtables that exist at its call.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::time::Instant;
 
 use super::pair::Piece;
 use crate::Store;
@@ -83,6 +85,13 @@ impl Store {
         }
     }
 
+    /// Flushes a large memtable that fills slowly. Otherwise the next cut would wait for the writes of many minutes.
+    pub(crate) fn flush_when_old(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
+        if self.memtables.is_aging() && now.since(*self.memtables.aging_since.get_or_insert(now)) >= AGE_MAX {
+            self.flush(out);
+        }
+    }
+
     pub(crate) fn flush_frozen(&mut self, out: &mut Vec<StoreEffect>) {
         let Some(digest_key) = self.rules.digest_key.clone() else { return };
         if let Some(Piece { rows, replay_from, is_first }) = self.memtables.next_piece(self.synced()) {
@@ -94,5 +103,46 @@ impl Store {
                 Flush { rows, replay_from, is_first, is_urgent, lww, no_dictionary, indexes, digest_key, free_space };
             out.push(StoreEffect::Rows(RowsEffect::Flush(flush)));
         }
+    }
+}
+
+/// Guess: a store that is short of disk bandwidth fills its memtable sooner, and keeps its large batches.
+const AGE_MAX: Duration = Duration::from_mins(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{DigestKey, Mint, Object, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+    use crate::invariants::tests::{empty_store, row_key};
+    use crate::{StoreDone, StoreLeases};
+
+    /// Writes 1 MB to each key. Returns the second in which the store begins a flush by itself.
+    fn flush_second(keys: &[&'static str]) -> Option<u64> {
+        let out = &mut Vec::new();
+        let mut store = empty_store(256 << 20, out);
+        store.handle(StoreDone::Leased(StoreLeases { lsns_end: 99, ..store.leases() }), out, &mut Vec::new());
+        store.set_digest_key(DigestKey([1; 32]), out);
+
+        let mint = Mint { dot: Dot { actor: Actor::incarnation(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let put = Operation::Put { value: Value::json("1".repeat(1_000_000)) };
+        let delta = bind(&put, &mint, &Object::default()).unwrap();
+        for key in keys {
+            let through = store.apply(&row_key(key), &delta, delta.encode(), out);
+            store.handle(StoreDone::Synced { through, wal_end: 9 }, out, &mut Vec::new());
+        }
+        (0..600).find(|second| {
+            store.sweep(Instant(second * 1_000_000), None, false, out);
+            out.iter().any(|effect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_))))
+        })
+    }
+
+    #[test]
+    fn a_large_memtable_is_flushed_after_a_minute() {
+        assert_eq!(flush_second(&["a"]), None);
+        assert_eq!(flush_second(&["a", "b", "c", "d", "e", "f", "g", "h", "i"]), Some(60));
     }
 }

@@ -1,7 +1,7 @@
 //! The memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
 //! piece. A cut does not wait for that, and freezes a further one, which waits for its turn.
 //!
-//! Shape: `active` is frozen when it reaches its limit in memory, in the WAL or in flush debt. The flush begins once
+//! Shape: `active` is frozen when it reaches its limit in memory, in the WAL, in flush debt or in age. The flush begins once
 //! everything in it is synced, so rows never have data that the WAL lacks. Pieces are taken from the end, and
 //! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
 //! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::time::Instant;
 
 use super::{Delta, Memtable, MemtableEntry};
 use crate::budget::{PRESSURE_SCARCE, StoreBudget};
@@ -36,6 +37,8 @@ pub(crate) struct Memtables {
     unsynced_bytes: usize,
     /// Length of the WAL when `active` began.
     active_from: u64,
+    /// When `active` was first seen to be aging.
+    pub(super) aging_since: Option<Instant>,
     /// The flush debt of all memtables so far, and of those before `active`.
     work: u64,
     work_before: u64,
@@ -82,6 +85,7 @@ impl Memtables {
             unsynced,
             unsynced_bytes,
             active_from: 0,
+            aging_since: None,
             work: 0,
             work_before: 0,
             budget,
@@ -231,6 +235,11 @@ impl Memtables {
             || (self.wal_end - self.active_from >= wal_bytes_max as u64 && !self.active.is_empty())
     }
 
+    /// Returns whether the active memtable is so large that its age is limited.
+    pub(crate) fn is_aging(&self) -> bool {
+        self.active.bytes() >= AGING_BYTES_MIN
+    }
+
     /// Returns whether the active memtable's entry of `key` is swollen.
     pub(crate) fn is_swollen(&self, key: &RowKey) -> bool {
         self.active.has_swollen_entry() && self.active.get(key).is_some_and(|entry| entry.is_swollen())
@@ -252,6 +261,7 @@ impl Memtables {
     }
 
     fn freeze_active(&mut self) {
+        self.aging_since = None;
         self.frozen.push_back(FrozenMemtable {
             rest: std::mem::take(&mut self.active),
             piece: None,
@@ -341,6 +351,8 @@ impl Memtables {
 
 /// Most frozen memtables: a full one, and the cuts of two own exchanges and of some peers. `pressure` bounds their sum.
 const FROZEN_MAX: usize = 8;
+/// Guess: a smaller memtable is flushed within a second or two, so it may stay.
+const AGING_BYTES_MIN: usize = 8 << 20;
 /// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
 const LOW_SPACE_WAL_PART: f32 = 8.0;
 /// Memory of a record beside its key and its delta.
