@@ -69,7 +69,7 @@ def local_latency(options):
             yield f"{state}: {op} {part}, {own} us over {other} us alone", own / other, 1.5
         yield f"{state}: failed requests", sum(phase["errors"] for phase in phases.values()), 0
 
-    with world(options.binary) as cluster:
+    with world(options.binary, in_memory=REGIONS[1:]) as cluster:
         cluster.sync()
         for region in REGIONS[1:]:
             cluster.deprioritize(region)

@@ -28,9 +28,17 @@ Response = collections.namedtuple("Response", "status body began ended")
 
 
 @contextlib.contextmanager
-def world(binary, regions=REGIONS):
-    """Starts three nodes in each region; without regions, three nodes."""
-    with tempfile.TemporaryDirectory(prefix="shoal-regions-") as directory:
+def world(binary, regions=REGIONS, in_memory=()):
+    """Starts three nodes in each region; without regions, three nodes. The regions `in_memory` leave the disk to the others."""
+    with contextlib.ExitStack() as stack:
+        temporary = lambda parent=None: stack.enter_context(tempfile.TemporaryDirectory(prefix="shoal-regions-", dir=parent))
+        directory = temporary()
+        os.mkdir(f"{directory}/nodes", 0o700)
+        # `shoal dev` deals its nodes to the regions in turn.
+        for number, region in enumerate(regions * 3, 1):
+            if region in in_memory:
+                os.symlink(temporary("/dev/shm"), f"{directory}/nodes/n{number}")
+
         # Below the ports that the system hands out, and different for concurrent runs.
         base = 10_000 + os.getpid() % 400 * 20
         command = [binary, "dev", "--json", "--data-dir", "nodes", "--restart-after", "never", "--port-base", str(base)]
