@@ -471,8 +471,8 @@ def main():
     expect(description.silent, set())
     for method, path, names in description.parameters():
         _, problem, _ = Shoal(urls[1]).call(method, f"{path}?nonsense=1", {})
-        # Only streams of events take a position.
-        expect((method, path, set(problem["detail"].split("`")[3::2])), (method, path, names - {"position"}))
+        # Only streams of events take these two.
+        expect((method, path, set(problem["detail"].split("`")[3::2])), (method, path, names - {"position", "initial"}))
 
     # Every write counts once, although all are sent twice and a node is killed.
     nodes = [Shoal(url) for url in urls]

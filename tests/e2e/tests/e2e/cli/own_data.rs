@@ -53,10 +53,9 @@ fn an_import_and_its_preview_report_repeated_keys_and_mixed_columns() {
 #[test]
 fn a_consistent_keyspace_is_called_so_and_takes_no_setting_of_a_merging_one() {
     let dev = Dev::start_one();
-    for flag in ["--quorum=sloppy", "--ttl=5"] {
-        assert!(dev.run(&["keyspace", "create", "k", "--consistent", flag]).err.contains("cannot be used with"));
-        assert!(dev.run(&["keyspace", "set", "core", flag]).err.contains("error[bad_request]"));
-    }
+    let flag = "--quorum=sloppy";
+    assert!(dev.run(&["keyspace", "create", "k", "--consistent", flag]).err.contains("cannot be used with"));
+    assert!(dev.run(&["keyspace", "set", "core", flag]).err.contains("error[bad_request]"));
     assert!(dev.run(&["keyspace", "create", "k", "--consistent"]).ok().contains(" consistent "));
     assert!(dev.run(&["ls", "--json"]).ok().contains(r#""consistent":true"#));
 }

@@ -244,6 +244,7 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
         let mut frozen = Memtable::default();
         for row in 0..KEYS_COUNT {
             let mut state = Versioned { ballot: Ballot(ballot), ..Versioned::default() };
+            state.value = Some(Value::json("1"));
             state.ledger.lease = (row < held_count).then_some(LeaseTerms { fence: Version(1), lease_ms: 100 });
             let (object, lsn) = (&state.object(), world.next_lsn());
             frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
