@@ -140,6 +140,15 @@ fn read_write(mut members: JsonMembers, condition: Option<Condition>, now: WallT
     let expiry = WriteParameters { expires_in, expires_at, ..WriteParameters::default() }
         .expiry(now)
         .map_err(Problem::into_detail)?;
+    if members.contains_key("where") && !members.contains_key("patch") {
+        return Err("only patch and check take `where`; a put or a delete takes `if_version`".into());
+    }
+    if let Some(kind) = ["put", "delete"].into_iter().find(|kind| members.contains_key(*kind))
+        && let Some(other) = members.keys().find(|name| name.as_str() != kind)
+    {
+        return Err(format!("a {kind} has no member `{other}`"));
+    }
+
     let mut change = RequestedChange::read(members)?.conditional(condition).map_err(Problem::into_detail)?;
     if let Change::Put { value, .. } | Change::Patch { patch: value, .. } = &mut change {
         value.expires_at = expiry;
@@ -179,6 +188,18 @@ mod tests {
             r#""next": 1"#,
         ] {
             assert!(parse(members).unwrap_err().to_string().contains("action 0: "), "{members}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_wrong_member() {
+        for (members, end) in [
+            (r#""put": 1, "ttl": 3"#, "a put has no member `ttl`"),
+            (r#""delete": true, "where": {"a": 1}"#, "takes `if_version`"),
+            (r#""add": 1.5"#, "add: invalid type: floating point `1.5`, expected i64"),
+        ] {
+            let error = parse(members).unwrap_err().to_string();
+            assert!(error.ends_with(end), "{members}: {error}");
         }
     }
 

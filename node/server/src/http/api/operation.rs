@@ -20,6 +20,7 @@ use shoal_protocol::object::{
 };
 
 use crate::json::minify;
+use crate::json::record::reason_of;
 
 /// The members of a JSON object.
 pub(super) type JsonMembers = BTreeMap<String, Box<RawValue>>;
@@ -160,7 +161,7 @@ fn named(name: &str, about: &RawValue) -> Result<Operation, String> {
 }
 
 fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
-    serde_json::from_str(about.get()).map_err(|error| format!("{name}: {error}"))
+    serde_json::from_str(about.get()).map_err(|error| format!("{name}: {}", reason_of(&error)))
 }
 
 /// Reads an element by its first character. An untagged enum would first build a tree of any argument.
