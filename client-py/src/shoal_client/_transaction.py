@@ -51,19 +51,31 @@ class Run:
 
     def __init__(self, cluster: Cluster, run: Callable[[Call[Any]], Any]) -> None:
         self._cluster, self._run = cluster, run
-        #: By path: the keys that were read, the actions that write, and the keys whose expiry a delete has ended.
+        #: By path: the keys that were read, the actions that write, and the keys whose put does not keep the expiry.
         self._reads: dict[str, tuple[Address | str, Entry]] = {}
         self._writes: dict[str, Json] = {}
-        self._deleted: set[str] = set()
+        self._renewed: set[str] = set()
         #: Whether another writer came in between. The function may have caught that error.
         self._has_lost = False
         self._has_returned = False
 
     def put(
-        self, address: Address | str, value: Any, *, expires_in: int | None = None, expires_at: float | None = None, fence: int | None = None
+        self,
+        address: Address | str,
+        value: Any,
+        *,
+        expires_in: int | None = None,
+        expires_at: float | None = None,
+        new_lifetime: bool = False,
+        fence: int | None = None,
     ) -> None:
-        """Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read."""
+        """Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read.
+
+        With `new_lifetime` it gets the keyspace's `ttl` instead, or never expires.
+        """
         self._write({"at": address, "put": _copy(value)}, expires_in=expires_in, expires_at=expires_at, fence=fence)
+        if new_lifetime:
+            self._renewed.add(Address.path_of(address))
 
     def patch(
         self,
@@ -85,7 +97,7 @@ class Run:
     def delete(self, address: Address | str, *, fence: int | None = None) -> None:
         """Deletes the value."""
         self._write({"at": address, "delete": True}, fence=fence)
-        self._deleted.add(Address.path_of(address))
+        self._renewed.add(Address.path_of(address))
 
     def _write(self, action: Json, **optional: Any) -> None:
         path = self._path_of(action["at"])
@@ -133,7 +145,7 @@ class Run:
         if "add" in action:
             # An addition takes no condition.
             action = {"at": action["at"], "put": _sum(read, action, index), "fence": action.get("fence")}
-        if "put" in action and "expires_in" not in action and path not in self._deleted:
+        if "put" in action and "expires_in" not in action and path not in self._renewed:
             action = {"expires_at": read.expires_at, **action}
         return {**action, "if_version": read.version}
 

@@ -37,8 +37,8 @@ export interface Transaction {
   get<T = unknown>(address: Address): Promise<T | undefined>;
   /** The same as `get` for several keys, with one request. */
   snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | undefined)[]>;
-  /** Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read. */
-  put(address: Address, value: unknown, options?: Lifetime & Fenced): void;
+  /** Writes a JSON value. Unless it names a lifetime or has `new_lifetime`, it keeps that of the value that was read. */
+  put(address: Address, value: unknown, options?: Lifetime & Fenced & { new_lifetime?: boolean }): void;
   /** Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`. */
   patch(address: Address, patch: object, options?: { where?: Where } & Lifetime & Fenced): void;
   /** Adds to a whole number. The transaction is `refused` if that leads beyond a bound. */

@@ -231,8 +231,8 @@ export interface Transaction {
   /** Returns the value of a key, after this transaction's own put or delete; `null` if it is absent. */
   get<T = unknown>(address: Address): Promise<T | null>;
   snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | null)[]>;
-  /** Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read. */
-  put(address: Address, value: unknown, options?: Expiry & Fenced): void;
+  /** Writes a JSON value. Unless it names a lifetime or has `newLifetime`, it keeps that of the value that was read. */
+  put(address: Address, value: unknown, options?: Expiry & Fenced & { newLifetime?: boolean }): void;
   /** The transaction is `refused` unless the value matches `where`. */
   patch<T = unknown>(address: Address, changes: NoInfer<Changes<T, never>>, options?: { where?: NoInfer<Where<T>> } & Expiry & Fenced): void;
   add(address: Address, by: number | bigint, options?: Bounds & Fenced): void;

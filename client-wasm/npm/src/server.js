@@ -228,7 +228,7 @@ function adapted(tx) {
   return {
     get: async (at) => (await tx.get(at)) ?? null,
     snapshot: async (addresses) => (await tx.snapshot(addresses)).map((value) => value ?? null),
-    put: (at, value, options) => tx.put(at, value, terms(options, EXPIRY)),
+    put: (at, value, options) => tx.put(at, value, { ...terms(options, `newLifetime ${EXPIRY}`), new_lifetime: options?.newLifetime }),
     patch: (at, changes, options) => tx.patch(at, changes, terms(options, `where ${EXPIRY}`)),
     add: (at, by, options) => tx.add(at, by, terms(options, 'least most')),
     delete: (at, options) => tx.delete(at, terms(options, '')),

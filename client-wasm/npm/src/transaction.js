@@ -51,8 +51,8 @@ class Run {
   // By path: the states that were read, with their `at`, and the actions that write.
   #reads = new Map();
   #writes = new Map();
-  // The paths that were deleted. A later put does not keep their expiry.
-  #deleted = new Set();
+  // The paths whose put does not keep the expiry.
+  #renewed = new Set();
   #lastRead = Promise.resolve();
   #readsInFlight = 0;
   #hasReturned = false;
@@ -66,7 +66,7 @@ class Run {
       return await work({
         get: async (at) => (await this.#read([at]))[0],
         snapshot: (addresses) => this.#read(addresses),
-        put: (at, value, { fence, expires_in, expires_at } = {}) => this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }),
+        put: (at, value, { fence, expires_in, expires_at, new_lifetime } = {}) => this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }, new_lifetime),
         patch: (at, patch, { where, fence, expires_in, expires_at } = {}) => this.#write({ at, patch: copyOf(patch), where, fence, expires_in, expires_at }),
         add: (at, by, { least, most, fence } = {}) => this.#write({ at, add: by, least, most, fence }),
         delete: (at, { fence } = {}) => this.#write({ at, delete: true, fence }),
@@ -83,7 +83,7 @@ class Run {
       if (!read) return action;
       // An addition takes no condition.
       if ('add' in action) action = { at: action.at, put: sumOf(read, action, index), fence: action.fence };
-      const keepsExpiry = 'put' in action && (action.expires_in ?? action.expires_at) == null && !this.#deleted.has(path);
+      const keepsExpiry = 'put' in action && (action.expires_in ?? action.expires_at) == null && !this.#renewed.has(path);
       return { ...action, ...(keepsExpiry && { expires_at: read.expiresAt }), if_version: read.version };
     });
     await this.#perform(writes);
@@ -108,10 +108,10 @@ class Run {
     return paths.map((path) => structuredClone(this.#writes.has(path) ? this.#writes.get(path).put : this.#reads.get(path).value));
   }
 
-  #write(action) {
+  #write(action, isRenewed = action.delete) {
     const path = this.#pathOf(action.at);
     if (isRelative(action) && this.#writes.has(path)) throw misuse(`\`${path}\` is already written; put the final value instead`);
-    if (action.delete) this.#deleted.add(path);
+    if (isRenewed) this.#renewed.add(path);
     this.#writes.set(path, action);
   }
 
