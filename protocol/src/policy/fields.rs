@@ -4,7 +4,7 @@
 //! Source: docs/write-rules.md. Invariant: no listed field lies inside another.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -69,11 +69,16 @@ impl FieldSet {
         self.0.get(name)
     }
 
-    /// Checks a JSON object or a merge patch at `path`. A name that comes twice is checked twice.
+    /// Checks a JSON object or a merge patch at `path`.
     pub(crate) fn check_json(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
+        let mut names = BTreeSet::new();
         for (name, value) in json::members(text, FIELDS_COUNT_MAX).map_err(|_| WriteRefusal::no_object(path))? {
-            let entry = self.get(&name);
+            let (entry, is_new) = (self.get(&name), names.insert(name.clone()));
             path.push(name);
+            // The text is stored as it is, so each repetition could bring `max_bytes` again.
+            if !is_new {
+                return Err(WriteRefusal::Unfit { field: WriteRefusal::name(path), rule: "one value".into() });
+            }
             match entry {
                 None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
                 Some(FieldEntry::Parent(inner)) => inner.check_json(value, path)?,

@@ -115,6 +115,14 @@ fn merging_and_consistent_keyspaces_take_the_same_json() {
 }
 
 #[test]
+fn a_consistent_key_takes_each_field_once() {
+    for json in [r#"{"title":"aaaa","t\u0069tle":"bbbb"}"#, r#"{"place":{"city":"x","city":"y"}}"#] {
+        let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
+        assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), "Unfit", "{json}");
+    }
+}
+
+#[test]
 fn no_form_of_write_changes_an_unlisted_field() {
     let before = served(&Object::default(), &put(r#"{"title":"a","state":1,"place":{"zip":1}}"#));
     let before = served(&before, &at("state", Operation::CounterAdd { by: 1 }));
