@@ -75,6 +75,9 @@ export function describe(data, { name = data?.name ?? '', type = data?.type || B
 
 export const encodeManifest = ({ name, type, size, upload, sha256 }) => ({ file: 1, name, type, size, chunk_bytes: CHUNK_BYTES, upload, sha256 });
 
+// Every reader sees the id and the `upload` in the keys of the chunks, so those do not prove whose manifest this is.
+export const isManifestOf = (file, json) => Object.entries(encodeManifest(file)).every(([name, value]) => JSON.stringify(json?.[name]) === JSON.stringify(value));
+
 // Any writer of the collection can have made `json`.
 export function decodeManifest(id, json) {
   const { file, name, type, size, chunk_bytes, upload, sha256 } = json ?? {};

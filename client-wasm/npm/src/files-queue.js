@@ -219,8 +219,7 @@ export class FileQueue extends Observable {
       await keys.commit(job);
     } catch (error) {
       if (error.code !== 'incomplete') throw error;
-      // An earlier attempt may have committed it, and lost the response.
-      if ((await keys.manifest(job.id))?.upload !== job.upload) return this.#reset(job);
+      return this.#reset(job);
     }
   }
 

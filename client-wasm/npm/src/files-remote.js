@@ -115,8 +115,11 @@ export class FileKeys {
     // Another client can know the id, and delete the chunks of a running upload.
     let count = 0;
     for await (const keys of this.#chunkKeys(`${file.id}~${file.upload}~`)) count += keys.length;
-    if (count < file.sha256.length || !format.mayCommit(file.upload, this.now)) throw format.incomplete('the upload has lost chunks, or has taken over 3 days');
-    await this.#create(file.id, { json: format.encodeManifest(file) }, (value) => value?.json?.upload === file.upload);
+    const isOwn = (value) => format.isManifestOf(file, value?.json);
+    if (count >= file.sha256.length && format.mayCommit(file.upload, this.now)) return this.#create(file.id, { json: format.encodeManifest(file) }, isOwn);
+
+    // An earlier attempt may have committed it, and lost the response.
+    if (!isOwn(await this.#read(file.id, {}))) throw format.incomplete('the upload has lost chunks, or has taken over 3 days');
   }
 
   async manifest(id, level) {

@@ -105,6 +105,17 @@ test('a put that is forbidden succeeds only if its own bytes are stored', async 
   await assert.rejects(refusing(false).files('docs/created').put(randomBytes(1)), { code: 'forbidden' });
 });
 
+test('an upload fails if another user has created a manifest for its chunks', async () => {
+  for (const forged of [{ size: 0, sha256: [] }, { sha256: ['0'.repeat(64)] }, { name: 'a.exe' }]) {
+    const overtaken = through(async (url, options) => {
+      if (options.method !== 'PUT' || String(url).includes('~')) return fetch(url, options);
+      await fetch(url, { ...options, body: JSON.stringify({ ...JSON.parse(options.body), ...forged }) });
+      return problem('forbidden');
+    });
+    await assert.rejects(overtaken.files('docs/overtaken').put(randomBytes(1)), { code: 'forbidden' });
+  }
+});
+
 test('a sweep deletes only old chunks that no manifest names', async () => {
   const { rows, files, swept } = JSON.parse(readFileSync(new URL('../../../client-py/tests/files.json', import.meta.url)));
   const running = `${'f'.repeat(32)}~${(Date.now() - 6 * DAY_MS).toString(16).padStart(12, '0')}00000000~0000`;
