@@ -53,8 +53,7 @@ impl Scenario {
         for (_, spec) in &mut self.keyspaces {
             let quorum = spec.quorum();
             let conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
-            spec.kind = KeyspaceKind::Merging { conflict, quorum, ttl_max_s: None };
-            spec.ttl_s = None;
+            (spec.kind, spec.ttl_s) = (KeyspaceKind::Merging { conflict, quorum, ttl_max_s: None }, None);
         }
         for (_, spec) in self.keyspaces.iter_mut().take(if is_consistent { 2 } else { 0 }) {
             *spec = KeyspaceSpec { layout: spec.layout, ..CONSISTENT };
