@@ -8,6 +8,8 @@ import { rolldown } from 'rolldown';
 const { exports } = JSON.parse(readFileSync(join(import.meta.dirname, 'package.json')));
 const ENTRIES = [...JSON.stringify(exports).match(/[\w-]+(?=\.js")/g), 'sandbox'].sort();
 const ELSEWHERE = [/^node:/, 'react', 'ws', 'yjs', /engine_inline/];
+// Node.js prints the source line of an uncaught error, which here is a whole file, unless the line has this text.
+const NO_SOURCE_LINE = '/*node-do-not-add-exception-line*/';
 
 const [directory] = process.argv.slice(2);
 const core = new Set(['index.js']);
@@ -24,4 +26,7 @@ const { output } = await bundle.generate({
   codeSplitting: { groups: [{ name: 'shared', test: (id) => core.has(basename(id)), minShareCount: 2 }] },
 });
 for (const name of readdirSync(directory).filter((name) => name.endsWith('.js'))) rmSync(join(directory, name));
-for (const { fileName, code } of output) writeFileSync(join(directory, fileName), code.replaceAll('/* @__PURE__ */ ', ' '));
+for (const { fileName, code } of output) {
+  const mark = fileName.startsWith('server') ? NO_SOURCE_LINE : '';
+  writeFileSync(join(directory, fileName), mark + code.replaceAll('/* @__PURE__ */ ', ' ') + mark);
+}

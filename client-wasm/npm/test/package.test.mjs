@@ -1,7 +1,7 @@
 // Tests of the published package: its size, and its types as programs use them.
 
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -31,4 +31,11 @@ test('the whole client, compressed as servers send it, stays below its limit', (
 
 test('the types fit the example programs', () => {
   execFileSync(join(package_, 'node_modules/.bin/tsc'), ['--project', join(package_, 'test')], { stdio: 'inherit' });
+});
+
+test('an uncaught error of a service prints no minified source', () => {
+  const script = "import { Client } from './dist/server.js'; new Client('http://127.0.0.1:1', { timeoutMs: -1 });";
+  const { stderr } = spawnSync(process.execPath, ['--input-type=module', '--eval', script], { cwd: package_, encoding: 'utf8' });
+  assert.match(stderr, /invalid timeoutMs -1/);
+  assert.doesNotMatch(stderr, /.{1000}/);
 });
