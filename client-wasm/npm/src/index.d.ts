@@ -148,7 +148,7 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
   refreshToken(): Promise<void>;
   /**
    * Resolves when the client is online and no write waits for a node. Until then, `status` says why. Afterwards `status.user` is set, if
-   * the account has an issuer. Unless it is stored, that takes one HTTP request, whose error fails the call.
+   * the account has an issuer. Unless it is stored, that takes one HTTP request, whose error fails the call. It does not wait for files.
    */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
   /** Asks the browser not to delete the stored data. Call it after a click. */
