@@ -18,7 +18,7 @@ export function Sidebar({ projects, current }: { projects: Project[]; current?: 
         ))}
         <a href="#/new">+ New project</a>
       </nav>
-      <Sync />
+      <Sync files={projects.map(({ files }) => files)} />
       <button className="account" aria-label={`Account of ${myName}`} popoverTarget="account">
         <Avatar name={myName} /> <b>{myName}</b>
       </button>

@@ -1,12 +1,18 @@
 // Tells the user whether changes are saved, and what stands in the way.
 
-import { useEffect, useState } from 'react';
+import { useEffect, useState, useSyncExternalStore } from 'react';
+import type { BrowserFiles } from 'shoal-client/files';
 import { useShoal } from 'shoal-client/react';
 import { db } from './db';
 import { loginError, signIn } from './login';
 
-export function Sync() {
-  const { state, pending, node, problem } = useShoal(db);
+export function Sync({ files = [] }: { files?: BrowserFiles[] }) {
+  const { state, pending: writes, node, problem } = useShoal(db);
+  const subscribe = (listener: () => void) => {
+    const stops = files.map(({ uploads }) => uploads.subscribe(listener));
+    return () => stops.forEach((stop) => stop());
+  };
+  const pending = writes + useSyncExternalStore(subscribe, () => files.flatMap(({ uploads }) => uploads.value).length);
   const words = { online: pending ? 'Saving' : 'Synced', connecting: 'Connecting', offline: 'Offline', closed: 'Closed' };
   return (
     <span className={`sync ${state}`} role="status" title={problem ?? node ?? ''}>
