@@ -8,6 +8,7 @@ import pathlib
 import subprocess
 import time
 import unittest
+from hashlib import sha256
 
 from cluster import ROOT, TIMEOUT, start
 
@@ -79,7 +80,9 @@ class FilesTest(unittest.TestCase):
         self.assertEqual((files.sweep(), self.keys("files/swept")), (len(swept), sorted(kept)))
         self.assertEqual([vars(info) for info in files.list()], case["files"])
 
-        id, chunk, unknown, *_ = kept
+        id, (stem, chunk, unknown, *_) = case["files"][0]["id"], kept
         self.shoal.put(f"files/swept/{chunk}", b"abd")
         self.assertRaisesRegex(ShoalError, "incomplete", files.get, id)
-        self.assertRaisesRegex(ShoalError, "wrong_type", files.get, unknown)
+        self.assertRaisesRegex(ShoalError, "wrong_type", files.get, unknown + "0" * 64)
+        self.shoal.put(f"files/swept/{stem}", {**kept[stem], "sha256": [sha256(b"abd").hexdigest()]})
+        self.assertRaisesRegex(ShoalError, "wrong_type", files.get, id)

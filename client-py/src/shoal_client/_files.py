@@ -1,6 +1,7 @@
 """Files, stored as chunks in ordinary keys.
 
 Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted before them. Each request can be repeated.
+The *stem* begins all keys of a file. Its id is the stem and a digest.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ T = TypeVar("T")
 CHUNK_BYTES = 256 * 1024
 FILE_BYTES_MAX = 4096 * CHUNK_BYTES
 BINARY = "application/octet-stream"
-KEY = re.compile("(?P<id>[^~]*[0-9a-f]{32})(~(?P<upload>[0-9a-f]{20})~[0-9a-f]{4})?")
+KEY = re.compile("(?P<stem>[^~]*[0-9a-f]{32})(~(?P<upload>[0-9a-f]{20})~[0-9a-f]{4})?")
 #: The ages in days at which an upload may be committed, and at which a sweep spares it. The gaps keep the two apart.
 COMMIT_DAYS, SPARED_DAYS = (-0.5, 3), (-1, 7)
 #: A node reads the values also for a listing of keys, so a long page would read the chunks that a walk wants to skip.
@@ -61,26 +62,27 @@ class FileMethods:
         if not (_is_text(name, 1024) and _is_text(type, 256)):
             raise ShoalError("bad_request", "`name` must be a text of at most 1,024 bytes, and `type` one of 256")
         source = io.BytesIO(data) if isinstance(data, (bytes, bytearray, memoryview)) else data
-        keys, id, size = self._keys, _checked_prefix(prefix) + secrets.token_hex(16), 0
+        keys, stem, size = self._keys, _checked_prefix(prefix) + secrets.token_hex(16), 0
         upload = f"{(yield from keys.now_ms()):012x}{secrets.token_hex(4)}"
         hashes: list[str] = []
         try:
             while chunk := _read_chunk(source):
                 if (size := size + len(chunk)) > FILE_BYTES_MAX:
                     raise ShoalError("limit", "a file can have at most 1 GiB")
-                yield from keys.create(f"{id}~{upload}~{len(hashes):04x}", chunk)
+                yield from keys.create(f"{stem}~{upload}~{len(hashes):04x}", chunk)
                 hashes.append(sha256(chunk).hexdigest())
 
-            stored = yield from keys.chunk_keys(f"{id}~{upload}~")
+            stored = yield from keys.chunk_keys(f"{stem}~{upload}~")
             if len(stored) < len(hashes) or not _is_aged(upload, (yield from keys.now_ms()), COMMIT_DAYS):
                 raise ShoalError("incomplete", "the upload has lost chunks, or has taken over 3 days")
-            yield from keys.create(id, dict(file=1, name=name, type=type, size=size, chunk_bytes=CHUNK_BYTES, upload=upload, sha256=hashes))
+            manifest = dict(file=1, name=name, type=type, size=size, chunk_bytes=CHUNK_BYTES, upload=upload, sha256=hashes)
+            yield from keys.create(stem, manifest)
         except Exception:
             # A sweep deletes the chunks that this leaves.
             with suppress(ShoalError):
-                yield from keys.delete(id)
+                yield from keys.delete(stem)
             raise
-        return FileInfo(id, name, type, size)
+        return _info(stem, manifest)
 
     @method
     def get(self, id: str) -> Call[bytes]:
@@ -99,22 +101,22 @@ class FileMethods:
     def info(self, id: str) -> Call[FileInfo | None]:
         """Describes a file; `None` if it is deleted, or its upload has not finished."""
         manifest = yield from self._keys.manifest(id)
-        return _info(id, manifest) if manifest else None
+        return _info(_stem(id), manifest) if manifest else None
 
     @generator
     def list(self, *, prefix: str = "") -> Items[FileInfo]:
         """Yields the files in the order of their ids, with one request for each."""
 
         def visit(run: Run) -> Generator[Step | FileInfo, Any, None]:
-            if run.has_manifest and _is_manifest(value := (yield from self._keys.read(run.id))):
-                yield _info(run.id, value)
+            if run.has_manifest and _is_manifest(value := (yield from self._keys.read(run.stem))):
+                yield _info(run.stem, value)
 
         return Items(self._keys.walk(prefix, None, visit), FileInfo)
 
     @method
     def delete(self, id: str) -> Call[None]:
         """Deletes a file, if it exists. Repeat it after an error."""
-        return self._keys.delete(id)
+        yield from self._keys.delete(_stem(id))
 
     @method
     def sweep(self, *, prefix: str = "") -> Call[int]:
@@ -127,9 +129,9 @@ class FileMethods:
             if not old or run.has_manifest and len(run.uploads) == 1:
                 return
             # A manifest that this client cannot read may be of a later format.
-            if (value := (yield from self._keys.read(run.id, "each"))) is None or _is_manifest(value):
+            if (value := (yield from self._keys.read(run.stem, "each"))) is None or _is_manifest(value):
                 for upload in old - {value and value["upload"]}:
-                    count += yield from self._keys.delete_chunks(f"{run.id}~{upload}~")
+                    count += yield from self._keys.delete_chunks(f"{run.stem}~{upload}~")
 
         yield from self._keys.walk(prefix, "each", visit)
         return count
@@ -147,9 +149,9 @@ class AsyncFiles(FileMethods):
 
 @dataclass
 class Run:
-    """Consecutive keys with one id."""
+    """Consecutive keys with one stem."""
 
-    id: str
+    stem: str
     has_manifest: bool
     uploads: set[str] = field(default_factory=set)
 
@@ -213,9 +215,9 @@ class FileKeys:
 
     def manifest(self, id: str) -> Call[Json | None]:
         """Returns the checked manifest of a file, if it has one."""
-        value: Json | None = yield from self.read(_checked_id(id))
-        if value is not None and not _is_manifest(value):
-            raise ShoalError("wrong_type", f"the key {id} holds no file")
+        value: Json | None = yield from self.read(_stem(id))
+        if value is not None and not (_is_manifest(value) and _info(_stem(id), value).id == id):
+            raise ShoalError("wrong_type", f"other content has taken the place of the file {id}")
         return value
 
     def chunks(self, id: str) -> Generator[Step | bytes, Any, None]:
@@ -223,16 +225,16 @@ class FileKeys:
         if not (manifest := (yield from self.manifest(id))):
             raise ShoalError("not_found", f"the file {id} is deleted, or its upload has not finished")
         for index, digest in enumerate(manifest["sha256"]):
-            chunk = yield from self.read(f"{id}~{manifest['upload']}~{index:04x}")
+            chunk = yield from self.read(f"{_stem(id)}~{manifest['upload']}~{index:04x}")
             is_whole = isinstance(chunk, bytes) and len(chunk) == min(CHUNK_BYTES, manifest["size"] - index * CHUNK_BYTES)
             if not is_whole or sha256(chunk).hexdigest() != digest:
                 raise ShoalError("incomplete", f"chunk {index} of the file {id} is missing or wrong")
             yield chunk
 
-    def delete(self, id: str) -> Call[None]:
+    def delete(self, stem: str) -> Call[None]:
         """Deletes the manifest, and then the chunks of all uploads."""
-        yield from self._send("DELETE", _checked_id(id), {"quorum": "strict"})
-        yield from self.delete_chunks(f"{id}~")
+        yield from self._send("DELETE", stem, {"quorum": "strict"})
+        yield from self.delete_chunks(f"{stem}~")
 
     def delete_chunks(self, prefix: str) -> Call[int]:
         """Deletes the chunks with a prefix, and returns their number."""
@@ -257,14 +259,14 @@ class FileKeys:
         while pages.has_more:
             keys = (yield from pages.next(WALK_KEYS)).rows
             for key in filter(None, keys):
-                if run and run.id != key["id"]:
+                if run and run.stem != key["stem"]:
                     yield from visit(run)
-                if not run or run.id != key["id"]:
-                    run = Run(key["id"], not key["upload"])
+                if not run or run.stem != key["stem"]:
+                    run = Run(key["stem"], not key["upload"])
                 if key["upload"]:
                     run.uploads.add(key["upload"])
             if pages.has_more and keys and (last := keys[-1]) and last["upload"]:
-                pages = self._listing({**options, "from": f"{last['id']}~{last['upload']}~~"})
+                pages = self._listing({**options, "from": f"{last['stem']}~{last['upload']}~~"})
         if run:
             yield from visit(run)
 
@@ -303,8 +305,12 @@ def _is_manifest(value: Any) -> bool:
     return False
 
 
-def _info(id: str, manifest: Json) -> FileInfo:
-    return FileInfo(id, manifest["name"], manifest["type"], manifest["size"])
+def _info(stem: str, manifest: Json) -> FileInfo:
+    def digest(text: str) -> str:
+        return sha256(text.encode()).hexdigest()
+
+    name, type, size = manifest["name"], manifest["type"], manifest["size"]
+    return FileInfo(stem + digest(" ".join([str(size), digest(name), digest(type), *manifest["sha256"]])), name, type, size)
 
 
 def _is_aged(upload: str, now_ms: int, days: tuple[float, float]) -> bool:
@@ -315,10 +321,10 @@ def _is_text(text: object, bytes_max: int) -> bool:
     return isinstance(text, str) and not re.search(r"[\ud800-\udfff]", text) and len(text.encode()) <= bytes_max
 
 
-def _checked_id(id: str) -> str:
-    if not isinstance(id, str) or "~" in id or not KEY.fullmatch(id):
+def _stem(id: str) -> str:
+    if not isinstance(id, str) or not re.fullmatch("[^~]*[0-9a-f]{96}", id):
         raise ShoalError("bad_request", f"invalid file id {id!r}")
-    return id
+    return id[:-64]
 
 
 def _checked_prefix(prefix: str) -> str:

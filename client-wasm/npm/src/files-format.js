@@ -1,6 +1,7 @@
 // How a file is stored as keys: its id, its chunks and its manifest. This module sends nothing.
 //
-// Shape: an *upload* is `{ id, name, type, size, upload, sha256 }`, with a hash for each chunk that was sent. A finished one is a manifest.
+// Shape: an *upload* is `{ stem, name, type, size, upload, sha256 }`, with a hash for each chunk that was sent. A finished one is a manifest.
+// The *stem* begins all keys of a file. Its id is the stem and a digest, which a stream has only at its end.
 // Source: docs/formats/files.md.
 
 import { ShoalError } from './errors.js';
@@ -11,6 +12,7 @@ const FILE_BYTES_MAX = 4096 * CHUNK_BYTES;
 export const DAY_MS = 24 * 3600 * 1000;
 const BINARY = 'application/octet-stream';
 const KEY = /^([^~]*[0-9a-f]{32})(?:~([0-9a-f]{20})~[0-9a-f]{4})?$/;
+const ID = /^[^~]*[0-9a-f]{96}$/;
 // Browsers run the scripts of all types that end with `+xml`.
 const INERT_TYPE = /^(image\/(a?png|jpeg|gif|webp|avif|bmp|hei[cf]|jxl|tiff)|(audio|video)\/[\w.-]+|application\/pdf)(?=;|$)/i;
 
@@ -19,7 +21,7 @@ const isShortText = (text, bytesMax) => isText(text) && !/\p{Surrogate}/u.test(t
 
 export const infoOf = ({ id, name, type, size }) => ({ id, name, type, size });
 export const blobOf = (parts, { type }) => new Blob(parts, { type: INERT_TYPE.exec(type)?.[0] ?? BINARY });
-export const chunkKey = ({ id, upload }, index) => `${id}~${upload}~${hex(index, 4)}`;
+export const chunkKey = ({ stem, upload }, index) => `${stem}~${upload}~${hex(index, 4)}`;
 export const notFound = (id) => new ShoalError('not_found', `the file ${id} is deleted, or its upload has not finished`);
 export const incomplete = (message) => Object.assign(new ShoalError('incomplete', message), { retryable: true });
 
@@ -33,15 +35,22 @@ function isAged(upload, now, daysMin, daysMax) {
   return daysMin <= days && days <= daysMax;
 }
 
-// Returns the `id` of a key, and for a chunk its `upload`; neither for a key of no file.
+// Returns the `stem` of a key, and for a chunk its `upload`; neither for a key of no file.
 export function parseKey(key) {
-  const [, id, upload] = (isText(key) && KEY.exec(key)) || [];
-  return { id, upload };
+  const [, stem, upload] = (isText(key) && KEY.exec(key)) || [];
+  return { stem, upload };
 }
 
 export function checkId(id) {
-  if (!isShortText(id, Infinity) || parseKey(id).id !== id) throw new ShoalError('bad_request', `invalid file id ${JSON.stringify(id)}`);
+  if (!isShortText(id, Infinity) || !ID.test(id)) throw new ShoalError('bad_request', `invalid file id ${JSON.stringify(id)}`);
   return id;
+}
+
+export const stemOf = (id) => checkId(id).slice(0, -64);
+
+export async function idOf({ stem, name, type, size, sha256 }) {
+  const hash = (text) => hashOf(new TextEncoder().encode(text));
+  return stem + (await hash([size, await hash(name), await hash(type), ...sha256].join(' ')));
 }
 
 export function checkPrefix(prefix = '') {
@@ -67,31 +76,37 @@ export function checkKeyspace({ name, conflict, layout, ttl, ttl_max, n, r, w })
   throw new ShoalError('bad_request', `the keyspace ${name} cannot hold files: it needs lww or delete_wins, collections, r + w > n, and no ttl`);
 }
 
-// Returns the info of a new file.
+// Returns what is known of a new file before it is read.
 export function describe(data, { name = data?.name ?? '', type = data?.type || BINARY, prefix }) {
   if (!isShortText(name, 1024) || !isShortText(type, 256)) throw new ShoalError('bad_request', '`name` must be a text of at most 1,024 bytes, and `type` one of 256');
-  return { id: checkPrefix(prefix) + randomHex(), name, type, size: checkSize(data?.size ?? data?.byteLength ?? 0) };
+  return { stem: checkPrefix(prefix) + randomHex(), name, type, size: checkSize(data?.size ?? data?.byteLength ?? 0) };
 }
 
 export const encodeManifest = ({ name, type, size, upload, sha256 }) => ({ file: 1, name, type, size, chunk_bytes: CHUNK_BYTES, upload, sha256 });
 
-// Every reader sees the id and the `upload` in the keys of the chunks, so those do not prove whose manifest this is.
+// Every reader sees the stem and the `upload` in the keys of the chunks, so those do not prove whose manifest this is.
 export const isManifestOf = (file, json) => Object.entries(encodeManifest(file)).every(([name, value]) => JSON.stringify(json?.[name]) === JSON.stringify(value));
 
 // Any writer of the collection can have made `json`.
-export function decodeManifest(id, json) {
+export async function decodeManifest(stem, json) {
   const { file, name, type, size, chunk_bytes, upload, sha256 } = json ?? {};
   const isHex = (text, digits) => isText(text) && text.length === digits && !/[^0-9a-f]/.test(text);
   const isDescribed = file === 1 && isShortText(name, 1024) && isShortText(type, 256) && isHex(upload, 20);
   const isSized = Number.isInteger(size) && size >= 0 && size <= FILE_BYTES_MAX && chunk_bytes === CHUNK_BYTES;
   const isHashed = isSized && Array.isArray(sha256) && sha256.length === Math.ceil(size / CHUNK_BYTES) && sha256.every((hash) => isHex(hash, 64));
-  if (!isDescribed || !isHashed) throw new ShoalError('wrong_type', `the key ${id} holds no file`);
-  return { id, name, type, size, upload, sha256 };
+  if (!isDescribed || !isHashed) throw new ShoalError('wrong_type', `the key ${stem} holds no file`);
+  return { id: await idOf({ ...json, stem }), stem, name, type, size, upload, sha256 };
 }
 
 export async function hashOf(bytes) {
   if (!crypto.subtle) throw new ShoalError('config', 'files need WebCrypto: open the page by https or as localhost');
   return Array.from(new Uint8Array(await crypto.subtle.digest('SHA-256', bytes)), (byte) => hex(byte, 2)).join('');
+}
+
+// Returns the chunk of a blob that begins at the byte `at`.
+export async function chunkAt(blob, at) {
+  const fail = (error) => Promise.reject(new ShoalError('storage', `the browser cannot read the file: ${error}`));
+  return new Uint8Array(await blob.slice(at, at + CHUNK_BYTES).arrayBuffer().catch(fail));
 }
 
 // Returns the bytes of a register's value; none if it is absent or JSON.

@@ -5,7 +5,7 @@
 // Invariants: a step never overwrites a delete that came meanwhile. Only a commit or a delete takes a file out of the queue.
 
 import { ShoalError } from './errors.js';
-import { CHUNK_BYTES, DAY_MS, infoOf, mayCommit, splitPath } from './files-format.js';
+import { CHUNK_BYTES, DAY_MS, chunkAt, infoOf, mayCommit, splitPath, stemOf } from './files-format.js';
 import { FileKeys } from './files-remote.js';
 import { openFileStore } from './files-store.js';
 import { Observable, closed } from './observable.js';
@@ -78,12 +78,15 @@ export class FileQueue extends Observable {
     return (this.#lastAt = Math.max(this.#lastAt + 1, Date.now()));
   }
 
-  async add(key, upload, blob) {
-    const add = () => this.change(key, () => ({ ...upload, state: 'queued', at: this.stamp() }), { blob });
+  // Queues the upload that `prepare` resolves to, and returns it. The file counts as unsent meanwhile.
+  async add(prepare, blob) {
     this.#count(1);
     try {
+      const job = { state: 'queued', at: this.stamp(), ...(await prepare()) };
+      const add = () => this.change(job.key, () => job, { blob });
       // If the disk is full, the cache makes room.
       await add().catch(() => this.#evict(0).then(add));
+      return job;
     } finally {
       this.#count(-1);
     }
@@ -177,7 +180,7 @@ export class FileQueue extends Observable {
   async #delete({ key, path, id, isCancel }) {
     let isRefused = false;
     try {
-      await this.keysOf(path).delete(id);
+      await this.keysOf(path).delete(stemOf(id));
     } catch (error) {
       if (this.#isPassing(error)) throw error;
       isRefused = !isCancel;
@@ -210,8 +213,7 @@ export class FileQueue extends Observable {
     if (!mayBeCommitted(job)) {
       const [, blob] = await (await this.store()).read(job.key);
       if (!blob) throw new Error('the browser has lost the file');
-      const bytes = new Uint8Array(await blob.slice(sentBytesOf(job), sentBytesOf(job) + CHUNK_BYTES).arrayBuffer());
-      const hash = await keys.append(job, bytes);
+      const hash = await keys.append(job, await chunkAt(blob, sentBytesOf(job)));
       return mayCommit(job.upload, keys.now) ? { ...job, sha256: [...job.sha256, hash] } : this.#reset(job);
     }
 

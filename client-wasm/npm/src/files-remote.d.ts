@@ -1,7 +1,7 @@
 // Files for servers, as `Client.files` returns them. Guide: docs/files.md.
 
 export interface FileInfo {
-  /** The `prefix` and 32 random hex digits. Store it in a document. */
+  /** The `prefix` and 96 hex digits, which end with a digest of the content, name and type. Store it in a document. */
   readonly id: string;
   /** The name and the media type, as the uploader gave them. Do not trust them. */
   readonly name: string;

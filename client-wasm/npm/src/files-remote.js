@@ -33,11 +33,11 @@ export class Files {
         file.sha256.push(await keys.append(file, chunk));
       }
       await keys.commit(file);
-      return format.infoOf(file);
+      return format.infoOf({ ...file, id: await format.idOf(file) });
     } catch (error) {
       chunks.return().catch(() => {});
       // A sweep deletes the chunks that this leaves.
-      if (file.upload) await this.delete(file.id, { timeoutMs: options.timeoutMs }).catch(() => {});
+      if (file.upload) await this.#keys({ timeoutMs: options.timeoutMs }).delete(file.stem).catch(() => {});
       throw error;
     }
   }
@@ -52,20 +52,20 @@ export class Files {
   }
 
   async info(id, options) {
-    const file = await this.#keys(options).manifest(id);
+    const file = await this.#keys(options).find(id);
     return file && format.infoOf(file);
   }
 
   async *list(options = {}) {
     const keys = this.#keys(options, 'prefix');
-    for await (const { id, hasManifest } of keys.walk(options.prefix)) {
-      const file = hasManifest && (await keys.manifest(id).catch(ignoring('wrong_type')));
+    for await (const { stem, hasManifest } of keys.walk(options.prefix)) {
+      const file = hasManifest && (await keys.manifest(stem).catch(ignoring('wrong_type')));
       if (file) yield format.infoOf(file);
     }
   }
 
   async delete(id, options) {
-    await this.#keys(options).delete(id);
+    await this.#keys(options).delete(format.stemOf(id));
   }
 
   async sweep(options = {}) {
@@ -112,23 +112,30 @@ export class FileKeys {
 
   // Writes the manifest. Fails with `incomplete` if the upload must begin again.
   async commit(file) {
-    // Another client can know the id, and delete the chunks of a running upload.
+    // Another client can know the stem, and delete the chunks of a running upload.
     let count = 0;
-    for await (const keys of this.#chunkKeys(`${file.id}~${file.upload}~`)) count += keys.length;
+    for await (const keys of this.#chunkKeys(`${file.stem}~${file.upload}~`)) count += keys.length;
     const isOwn = (value) => format.isManifestOf(file, value?.json);
-    if (count >= file.sha256.length && format.mayCommit(file.upload, this.now)) return this.#create(file.id, { json: format.encodeManifest(file) }, isOwn);
+    if (count >= file.sha256.length && format.mayCommit(file.upload, this.now)) return this.#create(file.stem, { json: format.encodeManifest(file) }, isOwn);
 
     // An earlier attempt may have committed it, and lost the response.
-    if (!isOwn(await this.#read(file.id, {}))) throw format.incomplete('the upload has lost chunks, or has taken over 3 days');
+    if (!isOwn(await this.#read(file.stem, {}))) throw format.incomplete('the upload has lost chunks, or has taken over 3 days');
   }
 
-  async manifest(id, level) {
-    const value = await this.#read(format.checkId(id), { level });
-    return value ? format.decodeManifest(id, value.json) : null;
+  async manifest(stem, level) {
+    const value = await this.#read(stem, { level });
+    return value ? format.decodeManifest(stem, value.json) : null;
+  }
+
+  // Returns the manifest that an id commits to; `null` if its key is absent.
+  async find(id) {
+    const file = await this.manifest(format.stemOf(id));
+    if (file && file.id !== id) throw new ShoalError('wrong_type', `another file has taken the place of ${id}`);
+    return file;
   }
 
   async existing(id) {
-    const file = await this.manifest(id);
+    const file = await this.find(id);
     if (!file) throw format.notFound(id);
     return file;
   }
@@ -150,45 +157,45 @@ export class FileKeys {
     return { info: format.infoOf(file), blob: format.blobOf(parts, file) };
   }
 
-  async delete(id) {
-    await this.#send('DELETE', format.checkId(id), { quorum: 'strict' });
-    await this.#deleteChunks(`${id}~`);
+  async delete(stem) {
+    await this.#send('DELETE', stem, { quorum: 'strict' });
+    await this.#deleteChunks(`${stem}~`);
   }
 
   // Deletes the chunks of an upload that no manifest names, and returns their number.
-  discard({ id, upload }) {
-    return this.#deleteChunks(`${id}~${upload}~`);
+  discard({ stem, upload }) {
+    return this.#deleteChunks(`${stem}~${upload}~`);
   }
 
   async sweep(prefix) {
     await this.#checkKeyspace();
     const { now } = this;
     let count = 0;
-    for await (const { id, hasManifest, uploads } of this.walk(prefix, 'each')) {
+    for await (const { stem, hasManifest, uploads } of this.walk(prefix, 'each')) {
       const old = [...uploads].filter((upload) => format.maySweep(upload, now));
       if (old.length === 0 || (hasManifest && uploads.size === 1)) continue;
 
       // A manifest that this client cannot read may be of a later format.
-      const file = await this.manifest(id, 'each').catch(ignoring('wrong_type'));
+      const file = await this.manifest(stem, 'each').catch(ignoring('wrong_type'));
       if (file === undefined) continue;
-      for (const upload of old) if (upload !== file?.upload) count += await this.discard({ id, upload });
+      for (const upload of old) if (upload !== file?.upload) count += await this.discard({ stem, upload });
     }
     return count;
   }
 
-  // Yields `{ id, hasManifest, uploads }` for each run of keys with one id.
+  // Yields `{ stem, hasManifest, uploads }` for each run of keys with one stem.
   async *walk(prefix, level) {
     let run;
     for (let place = {}; place; ) {
       const { rows, cursor } = await this.#send('GET', '', { keys: true, limit: WALK_KEYS, prefix: format.checkPrefix(prefix), level, ...place });
       const keys = rows.map(({ key }) => format.parseKey(key));
-      for (const { id, upload } of keys.filter(({ id }) => id)) {
-        if (run && run.id !== id) yield run;
-        if (run?.id !== id) run = { id, hasManifest: !upload, uploads: new Set() };
+      for (const { stem, upload } of keys.filter(({ stem }) => stem)) {
+        if (run && run.stem !== stem) yield run;
+        if (run?.stem !== stem) run = { stem, hasManifest: !upload, uploads: new Set() };
         if (upload) run.uploads.add(upload);
       }
-      const { id, upload } = keys.at(-1) ?? {};
-      place = cursor && (upload ? { from: `${id}~${upload}~~` } : { ...place, cursor });
+      const { stem, upload } = keys.at(-1) ?? {};
+      place = cursor && (upload ? { from: `${stem}~${upload}~~` } : { ...place, cursor });
     }
     if (run) yield run;
   }

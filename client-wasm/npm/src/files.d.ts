@@ -12,13 +12,13 @@ export type { FileInfo, FileOptions };
 export function files(db: Shoal, path: string, options?: { cacheBytes?: number }): BrowserFiles;
 
 export interface BrowserFiles {
-  /** Resolves when this browser has stored the file, also offline. Fails with `limit` above 1 GiB, and with `storage` if there is no space. */
+  /** Resolves when this browser has hashed and stored the file, also offline. Fails with `limit` above 1 GiB, and with `storage` if there is no space. */
   put(blob: Blob, options?: FileOptions): Promise<FileInfo>;
   /** Resolves when nodes have the whole file. Fails with the error of a refused upload, or with `not_found`. */
   uploaded(id: string, options?: { signal?: AbortSignal }): Promise<void>;
   /**
-   * Fails with `not_found`, `incomplete` or `not_available_offline`. The blob has the file's type only if that is a raster image, audio,
-   * video or PDF, because the URL of other blobs can run scripts as this page.
+   * Fails with `not_found`, `incomplete`, `wrong_type` or `not_available_offline`. The blob has the file's type only if that is a raster
+   * image, audio, video or PDF, because the URL of other blobs can run scripts as this page.
    */
   get(id: string, options?: { signal?: AbortSignal }): Promise<Blob>;
   /** Resolves to `null` if the file is deleted, or another device has not finished its upload. */

@@ -3,7 +3,7 @@
 // Invariant: no byte of a file passes through the replica, its outbox or its connection.
 
 import { ShoalError } from './errors.js';
-import { DAY_MS, blobOf, checkId, describe, infoOf, notFound, splitPath } from './files-format.js';
+import { CHUNK_BYTES, DAY_MS, blobOf, checkId, chunkAt, describe, hashOf, idOf, infoOf, notFound, splitPath } from './files-format.js';
 import { FileQueue, isUpload, mayBeCommitted, sentBytesOf } from './files-queue.js';
 import { Derived, Observable, closed } from './observable.js';
 import { Call, onAbort, only } from './server-call.js';
@@ -47,9 +47,14 @@ class BrowserFiles {
 
   async put(blob, options) {
     if (!(blob instanceof Blob)) throw new ShoalError('bad_request', 'a file is made of a Blob or a File');
-    const info = describe(blob, only(options, 'name type prefix', ''));
-    await this.#queue.add(this.#keyOf(info.id), { ...info, path: this.#path, prefix: options?.prefix }, blobOf([blob], info));
-    return info;
+    const file = describe(blob, only(options, 'name type prefix', ''));
+    const prepare = async () => {
+      const sha256 = [];
+      for (let at = 0; at < blob.size; at += CHUNK_BYTES) sha256.push(await hashOf(await chunkAt(blob, at)));
+      const id = await idOf({ ...file, sha256 });
+      return { ...file, id, key: this.#keyOf(id), path: this.#path, prefix: options?.prefix };
+    };
+    return infoOf(await this.#queue.add(prepare, blobOf([blob], file)));
   }
 
   async uploaded(id, { signal } = {}) {
@@ -64,7 +69,7 @@ class BrowserFiles {
 
   async info(id, { signal } = {}) {
     const [entry] = await (await this.#queue.store()).read(this.#keyOf(id));
-    const file = entry ?? (await this.#ask(signal, (keys) => keys.manifest(id)));
+    const file = entry ?? (await this.#ask(signal, (keys) => keys.find(id)));
     return file && !file.isDelete ? infoOf(file) : null;
   }
 

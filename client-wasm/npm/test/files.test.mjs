@@ -18,6 +18,7 @@ const server = new Client(cluster.url(), { timeoutMs: 300_000 });
 const through = (fetch) => new Client(cluster.url(), { timeoutMs: 300_000, fetch });
 const bytesOf = async (blob) => Buffer.from(await blob.arrayBuffer());
 const keysOf = async (path) => (await all(server.scan(path))).map(({ key }) => key);
+const stemOf = (id) => id.slice(0, -64);
 const problem = (code) => Response.json({ code, detail: code }, { status: 403 });
 
 async function all(items) {
@@ -87,7 +88,7 @@ test('an upload fails with the error of its source, and can be aborted while tha
   assert.deepEqual(await keysOf('docs/stalled'), []);
 });
 
-test('a reader trusts neither the type, nor the chunks, nor the manifest', async () => {
+test('a reader trusts neither the type, nor the chunks, nor the manifest', async (t) => {
   const store = server.files('docs/forged');
   for (const type of ['text/html', 'image/svg+xml', 'video/x+xml', 'image/png,text/html']) {
     assert.equal((await store.get((await store.put(new Uint8Array(), { type })).id)).type, 'application/octet-stream');
@@ -95,8 +96,13 @@ test('a reader trusts neither the type, nor the chunks, nor the manifest', async
   const { id } = await store.put(Buffer.from('abc'));
   await server.put(`docs/forged/${(await keysOf('docs/forged')).find((key) => key.includes('~'))}`, Buffer.from('abd'));
   await assert.rejects(store.get(id), { code: 'incomplete', retryable: true });
-  await server.put(`docs/forged/${id}`, { ...(await server.get(`docs/forged/${id}`)).value, sha256: [] });
-  await assert.rejects(store.get(id), { code: 'wrong_type' });
+
+  const [photos] = replicaOf(t, 'docs/forged', (...all) => all[2]());
+  const { value } = await server.get(`docs/forged/${stemOf(id)}`);
+  for (const forged of [{ sha256: [] }, { sha256: [createHash('sha256').update('abd').digest('hex')] }, { size: 2 }, { name: 'a.exe' }, { type: 'text/html' }]) {
+    await server.put(`docs/forged/${stemOf(id)}`, { ...value, ...forged });
+    for (const reader of [store, photos]) for (const method of ['get', 'info']) await assert.rejects(reader[method](id), { code: 'wrong_type' });
+  }
 });
 
 test('a put that is forbidden succeeds only if its own bytes are stored', async () => {
@@ -147,7 +153,7 @@ test('an upload begins again if it is too old or has lost a chunk, and ends if i
   let [begun, meddle] = [0];
   const [photos] = replicaOf(t, 'docs/again', async (path, { method }, send) => {
     const response = await send();
-    if (method === 'PUT' && path.endsWith('~0000')) await meddle?.(path.split(/[/~]/).at(-3), ++begun);
+    if (method === 'PUT' && path.endsWith('~0000')) await meddle?.(photos.uploads.value[0].id, ++begun);
     const isFirst = path.includes('keyspaces') && begun === 0;
     return isFirst ? new Response(response.body, { headers: { date: new Date(Date.now() - 4 * DAY_MS).toUTCString() } }) : response;
   });
@@ -168,7 +174,7 @@ test('the cache drops the file that was used least recently', async (t) => {
   const [photos] = replicaOf(t, 'docs/cached', (path, _, send) => (fetched.push(path.split('/').at(-1)), send()), { cacheBytes: 50_000 });
   const [a, b, c] = await Promise.all([1, 2, 3].map(async () => (await server.files('docs/cached').put(randomBytes(20_000))).id));
   for (const id of [a, b, a, c, a, b]) await Promise.all([photos.get(id), photos.get(id)]);
-  assert.deepEqual(fetched.filter((key) => [a, b, c].includes(key)), [a, b, c, b]);
+  assert.deepEqual(fetched.filter((key) => [a, b, c].map(stemOf).includes(key)), [a, b, c, b].map(stemOf));
 });
 
 test('a large file shows at once, delays no write, resumes in the next page, and reaches another device whole', async (t) => {
