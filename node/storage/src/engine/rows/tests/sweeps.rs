@@ -240,6 +240,8 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
         pass: None,
         free_space: world.free_space,
     };
+    // No consistent keyspace is `lww`, whose flush would keep only one of value and ledger.
+    let row_key = |row| row_key(3 * row + 1);
     for (ballot, held_count) in [(10_001, KEYS_COUNT), (10_002, 2), (10_003, 0)] {
         let mut frozen = Memtable::default();
         for row in 0..KEYS_COUNT {
