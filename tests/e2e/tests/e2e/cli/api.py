@@ -471,6 +471,9 @@ def main():
     expect(description.silent, set())
     for method, path, names in description.parameters():
         _, problem, _ = Shoal(urls[1]).call(method, f"{path}?nonsense=1", {})
+        if path in ("/v1/data/x/", "/v1/query/x"):
+            # A whole keyspace knows this name only to say that it needs a collection.
+            names = names | {"below"}
         # Only streams of events take these two.
         expect((method, path, set(problem["detail"].split("`")[3::2])), (method, path, names - {"position", "initial"}))
 
