@@ -61,6 +61,8 @@ class Regions(unittest.TestCase):
                 settings |= {"area": name, "regions": [name], "confined": True}
             return httpx.Response(200, json={"name": "app", "id": "1", "session": "s", **settings}, headers=headers)
         self.sent.append(request)
+        if self.unavailable and request.url.params.get("level") == "each":
+            return httpx.Response(503, json={"code": "unavailable", "detail": ""}, headers={"Content-Type": "application/problem+json"})
         record = {"key": "k", "type": "register", "values": [{"json": region}], "rows": [], "complete": True}
         headers["Shoal-Context"] = request.method
         return httpx.Response(200, json={**record, "acks": 2, "fallbacks": 0, "weak": False}, headers=headers)
@@ -103,6 +105,34 @@ class Regions(unittest.TestCase):
             client.find_page("app")
         client.find_page("app")
         self.assertEqual(len(self.carried()), 301)
+
+    @mock.patch("shoal_client._regions.WRITTEN_KEYS_MAX", 1)
+    def test_another_region_is_read_at_each_until_forgotten_writes_are_old(self) -> None:
+        client = self.connect()
+        client.put("app/a", 1)
+        client.put("app/b", 1)
+        client.get("app/a")
+        self.down = {"eu1", "eu2"}
+        client.get("apple/a")
+        for seconds in 0, 0, 600, 0:
+            self.now += seconds
+            client.find_page("app") if seconds else client.get("app/a")
+        self.assertEqual([one.url.params.get("level") for one in self.sent[-6:]], [None, None, "each", "each", "each", None])
+
+    def test_a_forgotten_write_in_a_lost_region_fails_one_read_and_no_put(self) -> None:
+        for is_old in False, True:
+            client = self.connect()
+            client.put("app/a", 1)
+            self.now += 600 * is_old
+            client.put("app/b", 1)
+            self.down, self.unavailable = {"eu1", "eu2"}, {"eu"}
+            if not is_old:
+                client.apply_many([("app/a", Operation.counter_add(1))])
+            client.put("app/c", 1)
+            with self.assertRaisesRegex(ShoalError, "stale"):
+                client.get("app/a")
+            self.now += 600
+            client.find_page("app")
 
     def test_a_silent_region_leaves_time_for_a_far_one(self) -> None:
         client = self.connect("http://us1,http://eu1,http://eu2,http://eu3", timeout=2)

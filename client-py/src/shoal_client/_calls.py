@@ -30,6 +30,9 @@ T = TypeVar("T")
 RETRYABLE = {"unavailable", "overloaded", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
 #: The refusals of a region that has stored nothing. A batch that gets no other results moves to the next one.
 UNSERVED = {"unavailable", "wrong_region"}
+#: The errors that a read may have only because of the level `each`.
+TOO_HIGH = {"unavailable", "needs_index", "bad_query"}
+STALE = "this region may lack some writes of this client; repeat the call to read without them"
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
@@ -74,6 +77,8 @@ class Request:
     lease_seconds: float | None = None
     #: Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
     can_fall_back: bool = False
+    #: Whether a read only prepares a write.
+    is_for_write: bool = False
     #: The address that chooses the region of a batch or a transaction.
     first_address: str = ""
     #: Whether the JSON of the response gets its header `Date` as the member `date`.
@@ -310,14 +315,15 @@ class Cluster:
                 break
             part = ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout)
             seconds = min(seconds, max(part, TRANSACTION_SECONDS) if request.path == "transaction" else part)
-            failure = None
+            failure, doubted = None, self.doubted(request, node)
             if request.repeat == "counts_again":
                 failure = yield from self.probe(request, node, seconds)
                 seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
-            elif request.path.startswith("query/") or request.address.endswith("/"):
+            elif not doubted and (request.path.startswith("query/") or request.address.endswith("/")):
                 failure = yield from self.carry(request, node, seconds, deadline)
                 seconds = min(seconds, max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS))
-            result = failure or (yield from self.attempt(request, node, seconds, read))
+            attempt = self.attempt_at_each if doubted else self.attempt
+            result = failure or (yield from attempt(request, node, seconds, read))
             release()
             if not isinstance(result, Failure):
                 self.regions.served(node, failed)
@@ -351,6 +357,30 @@ class Cluster:
         failure = Failure.of(response) if isinstance(response, httpx.RequestError) or response.is_server_error else None
         return failure and Failure(failure.error)
 
+    def doubted(self, request: Request, node: int) -> set[str]:
+        """Returns the keyspaces of a read that have forgotten writes which the region of a node may lack."""
+        if not self.regions.are_named or request.repeat != "reads" or request.is_for_write or request.parameters.get("level") == "each":
+            return set()
+        doubted = self.regions.doubted_in(self.regions.of(node))
+        addresses = [item["at"] for item in decode_json(request.body)] if doubted and request.path == "batch" else [request.address]
+        return doubted & {address.split("/")[0] for address in addresses}
+
+    def attempt_at_each(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
+        """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with `stale` once."""
+
+        def read_all(document: Any) -> T | Failure:
+            refused = [one for one in document if one.get("code") in TOO_HIGH] if request.path == "batch" else []
+            return Failure(error_of(refused[0])) if refused else read(document)
+
+        keyspaces, raised = self.doubted(request, node), replace(request, parameters={**request.parameters, "level": "each"})
+        result: T | Failure = yield from self.attempt(raised, node, seconds, read_all)
+        if not isinstance(result, Failure):
+            self.regions.confirm(keyspaces)
+        elif result.error.code in TOO_HIGH:
+            self.regions.waive(keyspaces, self.regions.of(node))
+            return Failure(ShoalError("stale", STALE))
+        return result
+
     def carry(self, scan: Request, node: int, seconds: float, deadline: float) -> Call[Failure | None]:
         """Brings the client's writes to the region of a scan or a query, by reading their keys there.
 
@@ -378,7 +408,7 @@ class Cluster:
                     own.regions.add(region)
         for own in stale:
             own.regions.add(region)
-        return Failure(ShoalError("stale", "this region lacks some writes of this client; repeat the call to read without them")) if stale else None
+        return Failure(ShoalError("stale", STALE)) if stale else None
 
     def attempt(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
         """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
@@ -405,6 +435,8 @@ class Cluster:
             if context := response.headers.get("Shoal-Context"):
                 document = {**document, "context": context}
                 self.regions.note(request.address, document, request.repeat != "reads", region)
+                if request.method == "GET" and not request.parameters.get("r"):
+                    self.regions.fetched(request.address, request.headers.get("Shoal-Context"), region)
             return read({**document, "date": response.headers["Date"]} if request.wants_date else document)
         except MALFORMED:
             return Failure.foreign(response)

@@ -393,7 +393,7 @@ class Methods(Queries, Groups):
         settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
         usual = settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]
         is_relaxed = settings.get("quorum") == "sloppy" or (w or settings["w"]) == 1 or (w or usual) < usual
-        request = replace(self._get(address, {"level": level}), can_fall_back=is_relaxed)
+        request = replace(self._get(address, {"level": level}), can_fall_back=is_relaxed, is_for_write=True)
         try:
             until = (time.monotonic() + deadline) / 2 if is_relaxed else deadline
             return (yield from self._cluster.request(request, until, Entry.of_response))
@@ -401,7 +401,7 @@ class Methods(Queries, Groups):
             # After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
             if not (is_relaxed and is_retryable(error) or error.code == "stale" and settings.get("conflict") == "siblings"):
                 raise
-        request = Request("GET", request.path, {"r": 1 if is_relaxed else None, "level": level})
+        request = Request("GET", request.path, {"r": 1 if is_relaxed else None, "level": level}, is_for_write=True)
         return (yield from self._cluster.request(request, deadline, Entry.of_response))
 
     def _get(self, address: Address | str, parameters: Json) -> Request:
@@ -413,9 +413,7 @@ class Methods(Queries, Groups):
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
         yield from self._cluster.request(request, self._cluster.deadline(), Keyspace.of)
         self._cluster.settings[name] = (0, {})
-        for address in [*self._cluster.regions.written]:
-            if address.startswith(f"{name}/"):
-                self._cluster.regions.written.pop(address, None)
+        self._cluster.regions.drop(name)
 
 
 def _written(response: Json) -> Written:

@@ -8,6 +8,7 @@ Source: docs/design/regions.md#clients.
 from __future__ import annotations
 
 import math
+import threading
 import time
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -36,12 +37,12 @@ class OwnWrite(NamedTuple):
 
     context: str
     until: float
-    #: The regions that have it, or in which a scan has reported that it is missing.
+    #: The regions that have it, or in which a call has reported that it may be missing.
     regions: set[str]
 
 
 class Regions:
-    """What a client knows of the regions. Threads share it, so each change is one operation on a dict."""
+    """What a client knows of the regions. Threads share it, so each change is one operation on a dict, or holds `lock`."""
 
     def __init__(self, preferred: str | None, failover: bool) -> None:
         self.preferred, self.failover = preferred, failover
@@ -54,6 +55,9 @@ class Regions:
         self.written: OrderedDict[str, OwnWrite] = OrderedDict()
         #: By region: when the last write that it has acknowledged is forgotten.
         self.written_until: dict[str, float] = {}
+        #: The `until` of the newest write that has left `written`, by its keyspace and its `regions`.
+        self.forgotten: dict[tuple[str, frozenset[str]], float] = {}
+        self.lock = threading.Lock()
 
     def of(self, node: int) -> str:
         """Returns the region of a node; empty if it is unknown."""
@@ -106,13 +110,51 @@ class Regions:
     def note(self, address: str, response: Json, is_write: bool, region: str = "") -> None:
         """Remembers the context of a write in a region, and forgets one that is lost. No read asks the fallbacks of a sloppy write."""
         if response.get("code") in ("context_lost", "context_invalid", "context_mismatch"):
-            self.written.pop(address, None)
+            with self.lock:
+                self.written.pop(address, None)
         elif self.are_named and is_write and response.get("fallbacks") == 0 and "context" in response:
-            self.written.pop(address, None)
-            until = self.written_until[region] = time.monotonic() + WRITTEN_SECONDS
-            self.written[address] = OwnWrite(response["context"], until, {region})
-            if len(self.written) > WRITTEN_KEYS_MAX:
-                self.written.popitem(last=False)
+            with self.lock:
+                if (earlier := self.written.pop(address, None)) and region not in earlier.regions:
+                    self._forget(address, earlier)
+                until = self.written_until[region] = time.monotonic() + WRITTEN_SECONDS
+                self.written[address] = OwnWrite(response["context"], until, {region})
+                if len(self.written) > WRITTEN_KEYS_MAX:
+                    self._forget(*self.written.popitem(last=False))
+
+    def fetched(self, address: str, context: str | None, region: str) -> None:
+        """Notes that a quorum read with this context has succeeded in a region."""
+        if (own := self.written.get(address)) and own.context == context:
+            own.regions.add(region)
+
+    def _forget(self, address: str, own: OwnWrite) -> None:
+        key = address.split("/")[0], frozenset(own.regions)
+        self.forgotten[key] = max(own.until, self.forgotten.get(key, own.until))
+
+    def doubted_in(self, region: str) -> set[str]:
+        """Returns the keyspaces with forgotten writes that a region may lack."""
+        with self.lock:
+            while self.written and next(iter(self.written.values())).until <= time.monotonic():
+                self._forget(*self.written.popitem(last=False))
+            return {name for name, regions in self.forgotten if region not in regions}
+
+    def confirm(self, keyspaces: set[str]) -> None:
+        """Notes that all regions have responded, so old writes have crossed."""
+        with self.lock:
+            self.forgotten = {key: until for key, until in self.forgotten.items() if key[0] not in keyspaces or time.monotonic() < until}
+
+    def waive(self, keyspaces: set[str], region: str) -> None:
+        """Lets reads go on with what a region has, because the application gets `stale`."""
+        with self.lock:
+            self.forgotten = {key: until for key, until in self.forgotten.items() if key[0] not in keyspaces or region in key[1]}
+            for address, own in self.written.items():
+                if address.split("/")[0] in keyspaces:
+                    own.regions.add(region)
+
+    def drop(self, keyspace: str) -> None:
+        """Drops the writes to a keyspace that is gone."""
+        with self.lock:
+            self.forgotten = {key: until for key, until in self.forgotten.items() if key[0] != keyspace}
+            self.written = OrderedDict(item for item in self.written.items() if not item[0].startswith(f"{keyspace}/"))
 
     def own_write(self, address: str, name: str) -> dict[str, str]:
         """Returns the context of the latest write to a key as the header or member `name`, if there is one."""

@@ -378,7 +378,8 @@ impl Batch {
         let falls_back = |item: &Item| repeat == Repeat::Reads && item.operation.is_some() && item.key.is_relaxed();
         let may_move = self.items.iter().any(|item| item.key.info.area.is_some() && !falls_back(item));
         let judge = move |result: Result<ClientResponse, End>| if may_move { result.and_then(served) } else { result };
-        let error = match self.client.engine.reply_judged(session.grant(), call, judge).await {
+        let is_shown = self.items.iter().any(|item| item.operation.is_none());
+        let error = match self.client.engine.reply_judged(session.grant(), call, is_shown, judge).await {
             Ok(Reply { response, has_rival }) => match responses(response, count) {
                 Ok(response) => return Reply { response, has_rival },
                 Err(error) => error,

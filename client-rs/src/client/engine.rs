@@ -183,14 +183,16 @@ impl Engine {
     /// Sends a request over connections of `grant`'s session until there is a response or no further attempt
     /// can help.
     pub(super) async fn send_request(&self, grant: SessionGrant, call: Call) -> Result<ClientResponse, Failure> {
-        self.reply_judged(grant, call, |result| result).await.map(|reply| reply.response)
+        self.reply_judged(grant, call, true, |result| result).await.map(|reply| reply.response)
     }
 
     /// Does the same, but `judge` decides which results of an attempt count as the response, and so end the request.
+    /// `is_shown` is false for a read that only prepares a write.
     pub(super) async fn reply_judged<T>(
         &self,
         grant: SessionGrant,
         call: Call,
+        is_shown: bool,
         judge: impl Fn(Result<ClientResponse, End>) -> Result<T, End> + Copy,
     ) -> Result<Reply<T>, Failure> {
         let (candidates, home_count) = self.nodes_for(&call, grant.actor);
@@ -207,13 +209,23 @@ impl Engine {
             attempts = if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
         let (call, has_regions) = (&call, self.own_writes.is_enabled());
+        let is_guarded = has_regions && is_shown && matches!(call.repeat, Repeat::Reads);
+        let stale_read = &Mutex::new(None);
         let send = |target: Arc<Target>, left: Left| async move {
-            if has_regions {
+            let raised = if is_guarded { self.own_writes.raise(request, &target, self.clock.instant()) } else { None };
+            let sent = raised.as_ref().map_or(request, |read| &read.request);
+            if has_regions && raised.is_none() {
                 // Boxed, because every request would otherwise copy the size of this future.
                 Box::pin(self.carry_own_writes(&target, grant, call, &left)).await?;
             }
-            let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
-            let result = self.pool.call(&target, grant, call, &left).await;
+            let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: sent.clone() };
+            let mut result = self.pool.call(&target, grant, call, &left).await;
+            if let Some(read) = raised {
+                result = self.own_writes.conclude(&read, result);
+                if matches!(result, Err(End::Responded(RequestError::Stale { .. }))) {
+                    *locked(stale_read) = Some(read);
+                }
+            }
             if has_regions && let Ok(response) = &result {
                 self.own_writes.note(request, response, &target, self.clock.instant());
             }
@@ -224,7 +236,14 @@ impl Engine {
             }
             result
         };
-        self.drive(attempts, targets, send).await
+        let reply = self.drive(attempts, targets, send).await;
+        if let Err(failure) = &reply
+            && matches!(failure.give_up.response, Some(RequestError::Stale { .. }))
+            && let Some(read) = locked(stale_read).take()
+        {
+            self.own_writes.waive(&read);
+        }
+        reply
     }
 
     /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find out whether

@@ -158,7 +158,8 @@ impl Key {
         let read = match self.read_before_write().await {
             // An earlier write is in a region that cannot be reached. This one becomes concurrent with it.
             Err(Error::Request(RequestError::Stale { .. })) if self.info.area.is_some() && !operation.has_removal() => {
-                let read = Box::pin(self.client.engine.get(self, &self.options)).await?;
+                let options = Options { is_for_write: true, ..self.options.clone() };
+                let read = Box::pin(self.client.engine.get(self, &options)).await?;
                 Some(Snapshot::new(self.clone(), read, self.client.time()))
             }
             read => read?,
@@ -176,12 +177,13 @@ impl Key {
     /// # Errors
     /// As for `read`.
     pub async fn read_before_write(&self) -> Result<Option<Snapshot>, Error> {
+        let options = Options { is_for_write: true, ..self.options.clone() };
         if !self.is_relaxed() {
-            return self.read().await.map(Some);
+            return self.read_with(options).await.map(Some);
         }
         let deadline = self.options.deadline.unwrap_or(self.client.engine.settings.deadline);
         let can_fall_back = self.options.r != Some(1);
-        let options = Options { deadline: Some(deadline / 2), can_fall_back, ..self.options.clone() };
+        let options = Options { deadline: Some(deadline / 2), can_fall_back, ..options };
         match Box::pin(self.read_with(options)).await {
             Err(error) if lacks_quorum(&error) => Ok(None),
             read => read.map(Some),

@@ -39,6 +39,8 @@ pub(super) struct Options {
     pub(super) is_lifetime_new: bool,
     /// Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
     pub(super) can_fall_back: bool,
+    /// Whether a read only prepares a write.
+    pub(super) is_for_write: bool,
     /// Context that reads must include.
     pub(super) min_ctx: Option<EncodedContext>,
 }
@@ -72,7 +74,7 @@ impl Engine {
             Err(End::Responded(error @ RequestError::Unavailable { .. })) if can_fall_back => Ok(Err(error)),
             result => result.map(Ok),
         };
-        let reply = self.reply_judged(session.grant(), call, judge).await;
+        let reply = self.reply_judged(session.grant(), call, !options.is_for_write, judge).await;
         let reply = reply.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
         if let ClientResponse::Got(got) = reply.response.map_err(Error::Request)? {
             read(&session, &self.clock, key, got)

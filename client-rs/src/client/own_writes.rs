@@ -1,13 +1,13 @@
 //! The contexts of a client's recent writes. Reads name them, so that they show these writes in another region, too.
 //! A scan cannot name them, so the client first *carries* them to its region: it reads their keys there, which repairs them.
 //!
-//! Shape: two generations of `KEYS_MAX` keys; the older one is dropped when the newer one is full. A cluster without regions
-//! leaves both empty.
+//! Shape: two generations of `KEYS_MAX` keys; the older one is *forgotten* when the newer one is full. A region that may lack a
+//! forgotten write is read at the level `each`. A cluster without regions leaves all this empty.
 //! Source: docs/design/regions.md#clients.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,9 +15,10 @@ use shoal_protocol::access::is_within;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    BatchItem, ClientCall, ClientRequest, ClientResponse, Get, Scan, ScanScope, SessionGrant,
+    BatchItem, ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Scan, ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::Object;
 use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
@@ -31,15 +32,34 @@ use crate::transport::{Target, locked};
 #[derive(Debug, Default)]
 pub(super) struct OwnWrites {
     is_enabled: AtomicBool,
+    writes: Mutex<Writes>,
+}
+
+#[derive(Debug, Default)]
+struct Writes {
     /// The latest write to each key; the newer generation first. No key is in both.
-    generations: Mutex<[BTreeMap<Place, OwnWrite>; 2]>,
+    generations: [BTreeMap<Place, OwnWrite>; 2],
+    forgotten: Forgotten,
+    swept_at: Instant,
+}
+
+/// The time of the newest forgotten write, by its keyspace and its `regions`.
+type Forgotten = BTreeMap<(KeyspaceId, Vec<String>), Instant>;
+
+/// A read that was raised to the level `each`.
+pub(super) struct RaisedRead {
+    pub(super) request: ClientRequest,
+    /// Those whose forgotten writes the region may lack.
+    keyspaces: Vec<KeyspaceId>,
+    region: String,
+    began: Instant,
 }
 
 #[derive(Debug)]
 struct OwnWrite {
     context: EncodedContext,
     at: Instant,
-    /// The regions that have the write, or in which a scan has reported that it is missing.
+    /// The regions that have the write, or in which a call has reported that it may be missing.
     regions: Vec<String>,
 }
 
@@ -77,12 +97,104 @@ impl OwnWrites {
         }
         // A copy, because the context shares the buffer of its response.
         let context = EncodedContext(written.context.0.to_vec().into());
-        let mut own = locked(&self.generations);
-        if own[0].len() >= KEYS_MAX {
-            own[1] = std::mem::take(&mut own[0]);
+        let region = region_of(target);
+        let mut writes = self.current(at);
+        let Writes { generations: [newer, older], forgotten, .. } = &mut *writes;
+        if let Some(earlier) = newer.remove(&place).or_else(|| older.remove(&place))
+            && !earlier.is_in(region)
+            && !covers(&context, &earlier.context)
+        {
+            earlier.forget(place.keyspace, forgotten);
         }
-        own[1].remove(&place);
-        own[0].insert(place, OwnWrite { context, at, regions: vec![region_of(target).to_owned()] });
+        if newer.len() >= KEYS_MAX {
+            for (place, own) in std::mem::replace(older, std::mem::take(newer)) {
+                own.forget(place.keyspace, forgotten);
+            }
+        }
+        newer.insert(place, OwnWrite { context, at, regions: vec![region.to_owned()] });
+    }
+
+    /// Locks the writes, and forgets the old ones.
+    fn current(&self, now: Instant) -> MutexGuard<'_, Writes> {
+        let mut writes = locked(&self.writes);
+        let Writes { generations, forgotten, swept_at } = &mut *writes;
+        if now >= *swept_at + KEPT_FOR / 10 {
+            *swept_at = now;
+            for generation in generations {
+                generation.retain(|place, own| {
+                    let is_recent = now < own.at + KEPT_FOR;
+                    if !is_recent {
+                        own.forget(place.keyspace, forgotten);
+                    }
+                    is_recent
+                });
+            }
+        }
+        writes
+    }
+
+    /// Returns a read at the level `each`, if the region of `target` may lack forgotten writes to its keyspaces.
+    pub(super) fn raise(&self, request: &ClientRequest, target: &Target, now: Instant) -> Option<Box<RaisedRead>> {
+        let region = region_of(target);
+        let lacking =
+            |(id, regions): &(KeyspaceId, Vec<String>)| regions.iter().all(|one| one != region).then_some(*id);
+        let doubted: Vec<_> = self.current(now).forgotten.keys().filter_map(lacking).collect();
+        if doubted.is_empty() {
+            return None;
+        }
+
+        let (mut request, mut keyspaces) = (request.clone(), Vec::new());
+        let mut raise = |id: KeyspaceId, level: &mut Option<Level>| {
+            if doubted.contains(&id) && level.replace(Level::Each) != Some(Level::Each) && !keyspaces.contains(&id) {
+                keyspaces.push(id);
+            }
+        };
+        if let ClientRequest::Data(DataRequest::Get(get)) = &mut request {
+            raise(get.place.keyspace, &mut get.level);
+        } else if let ClientRequest::Data(DataRequest::Scan(scan)) = &mut request {
+            raise(scan.keyspace, &mut scan.level);
+        } else if let ClientRequest::Data(DataRequest::Find(find)) = &mut request {
+            raise(find.scan.keyspace, &mut find.scan.level);
+        } else if let ClientRequest::Batch(items) = &mut request {
+            for item in items {
+                if let BatchItem::Get(get) = item {
+                    raise(get.place.keyspace, &mut get.level);
+                }
+            }
+        }
+        (!keyspaces.is_empty())
+            .then(|| Box::new(RaisedRead { request, keyspaces, region: region.to_owned(), began: now }))
+    }
+
+    /// Returns the result of a raised read, or `stale` if its level was too high. If all regions respond, old writes have crossed.
+    pub(super) fn conclude(
+        &self,
+        read: &RaisedRead,
+        result: Result<ClientResponse, End>,
+    ) -> Result<ClientResponse, End> {
+        let is_too_high = |error: &RequestError| matches!(error.code(), "unavailable" | "needs_index" | "bad_query");
+        match &result {
+            Err(End::Responded(error)) if is_too_high(error) => return Err(stale_end()),
+            Ok(ClientResponse::Batch(all)) if all.iter().any(|one| one.as_ref().is_err_and(is_too_high)) => {
+                return Err(stale_end());
+            }
+            Ok(_) => locked(&self.writes)
+                .forgotten
+                .retain(|(id, _), at| !read.keyspaces.contains(id) || read.began < *at + KEPT_FOR),
+            Err(_) => {}
+        }
+        result
+    }
+
+    /// Lets reads go on with what the region has, because the application has got `stale`.
+    pub(super) fn waive(&self, RaisedRead { keyspaces, region, .. }: &RaisedRead) {
+        let mut writes = locked(&self.writes);
+        writes.forgotten.retain(|(id, regions), _| !keyspaces.contains(id) || regions.contains(region));
+        for (place, own) in writes.generations.iter_mut().flatten() {
+            if keyspaces.contains(&place.keyspace) && !own.is_in(region) {
+                own.regions.push(region.clone());
+            }
+        }
     }
 
     /// Returns a read for each write in the range of a scan that `region` may lack.
@@ -96,9 +208,9 @@ impl OwnWrites {
         };
 
         let mut gets = Vec::new();
-        for generation in &*locked(&self.generations) {
+        for generation in &self.current(now).generations {
             for (place, own) in generation.range(first.clone()..).take_while(|(place, _)| is_in_scope(place)) {
-                if !own.is_in(region) && now.since(own.at) < KEPT_FOR && selects(place) {
+                if !own.is_in(region) && selects(place) {
                     let min_ctx = Some(own.context.clone());
                     gets.push(Get { place: place.clone(), r: scan.r, min_ctx, level: Some(Level::Local) });
                 }
@@ -109,8 +221,8 @@ impl OwnWrites {
 
     /// Lets scans in `region` go on without this read, unless its key was written again.
     fn settle(&self, region: &str, get: &Get) {
-        let mut generations = locked(&self.generations);
-        let own = generations.iter_mut().find_map(|generation| generation.get_mut(&get.place));
+        let mut writes = locked(&self.writes);
+        let own = writes.generations.iter_mut().find_map(|generation| generation.get_mut(&get.place));
         if let Some(own) = own.filter(|own| get.min_ctx.as_ref() == Some(&own.context) && !own.is_in(region)) {
             own.regions.push(region.to_owned());
         }
@@ -121,6 +233,21 @@ impl OwnWrite {
     fn is_in(&self, region: &str) -> bool {
         self.regions.iter().any(|known| known == region)
     }
+
+    fn forget(&self, keyspace: KeyspaceId, forgotten: &mut Forgotten) {
+        let mut regions = self.regions.clone();
+        regions.sort_unstable();
+        let newest = forgotten.entry((keyspace, regions)).or_default();
+        *newest = self.at.max(*newest);
+    }
+}
+
+fn covers(one: &EncodedContext, other: &EncodedContext) -> bool {
+    one == other || matches!((one.claim(), other.claim()), (Ok(one), Ok(other)) if one.covers_all(&other))
+}
+
+fn stale_end() -> End {
+    End::Responded(RequestError::Stale { object: Object::default().encode() })
 }
 
 /// A node whose region is unknown counts as a region of its own.
@@ -169,11 +296,7 @@ impl Engine {
         for get in &stale {
             self.own_writes.settle(region, get);
         }
-        if stale.is_empty() {
-            Ok(())
-        } else {
-            Err(End::Responded(RequestError::Stale { object: Object::default().encode() }))
-        }
+        if stale.is_empty() { Ok(()) } else { Err(stale_end()) }
     }
 }
 
@@ -181,16 +304,13 @@ impl Key {
     /// Returns the context for a read: `seen`, unless it lacks the client's latest write.
     pub(super) fn with_own_write(&self, seen: Option<EncodedContext>) -> Option<EncodedContext> {
         let Some(own) = self.own_write() else { return seen };
-        let has_own = |seen: &EncodedContext| {
-            *seen == own || matches!((seen.claim(), own.claim()), (Ok(seen), Ok(own)) if seen.covers_all(&own))
-        };
-        Some(seen.filter(has_own).unwrap_or(own))
+        Some(seen.filter(|seen| covers(seen, &own)).unwrap_or(own))
     }
 
     /// Forgets the write if a read has reported that it is lost.
     pub(super) fn note_failed_read(&self, error: &Error) {
         if matches!(error, Error::Request(RequestError::ContextLost { .. })) || error.code() == "context_invalid" {
-            for generation in &mut *locked(&self.client.engine.own_writes.generations) {
+            for generation in &mut locked(&self.client.engine.own_writes.writes).generations {
                 generation.remove(&self.place);
             }
         }
@@ -199,9 +319,8 @@ impl Key {
     fn own_write(&self) -> Option<EncodedContext> {
         self.info.area.as_ref()?;
         let engine = &self.client.engine;
-        let own = locked(&engine.own_writes.generations);
-        let OwnWrite { context, at, .. } = own.iter().find_map(|generation| generation.get(&self.place))?;
-        (engine.clock.instant().since(*at) < KEPT_FOR).then(|| context.clone())
+        let writes = engine.own_writes.current(engine.clock.instant());
+        writes.generations.iter().find_map(|generation| generation.get(&self.place)).map(|own| own.context.clone())
     }
 }
 
@@ -209,5 +328,5 @@ impl Key {
 const KEYS_MAX: usize = 10_000;
 /// Keys that one request carries. Guess: enough to hide the round trip, and few enough to end well within a deadline.
 const CARRIED_KEYS_MAX: usize = 250;
-/// Anti-entropy has delivered a write by then. It also ends `stale` for a write whose region stays away.
+/// Anti-entropy has delivered a write by then, unless a region is away.
 const KEPT_FOR: Duration = Duration::from_secs(600);

@@ -64,8 +64,8 @@ export async function request(options, path, signal, ...rest) {
 }
 
 // Asks one node after the other, until one responds or refuses for good. That one moves to the front of `urls`.
-// `route` has the nodes to ask, if not all.
-async function askEach({ urls, token, route = urls }, path, signal, method, content, more) {
+// `route` has the nodes to ask, if not all. `onServed` gets the URL and the region of the node that succeeds.
+async function askEach({ urls, token, route = urls, onServed }, path, signal, method, content, more) {
   const text = await token();
   const headers = { ...more, ...(text && { authorization: `Bearer ${text}` }) };
   let error = new ShoalError('offline', 'no node responds');
@@ -76,7 +76,7 @@ async function askEach({ urls, token, route = urls }, path, signal, method, cont
     signal?.throwIfAborted();
     if (response?.status === 204) return;
     if (body && urls.includes(url)) urls.unshift(...urls.splice(urls.indexOf(url), 1));
-    if (body && response.ok) return body;
+    if (body && response.ok) return onServed?.(url, response.headers.get('shoal-region')), body;
     if (body?.code) error = new ShoalError(body.code, body.detail, body);
     if (!error.retryable || body?.quota === 'rate') break;
   }

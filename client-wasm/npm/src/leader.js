@@ -77,7 +77,11 @@ export class Leader {
     });
     this.#connection = new Connection(cluster, options, {
       opened: (token) => this.#perform(engine.opened(token)),
-      received: (bytes) => this.#perform(engine.received(bytes)),
+      received: (bytes) => {
+        // Before the engine sees an acknowledgement, because the tab can close at any time after that.
+        if (this.status.state === 'online' && this.status.region && engine.pending() > 0) options.onWrite?.(this.status.region);
+        this.#perform(engine.received(bytes));
+      },
       ping: () => this.#perform(engine.ping()),
       closed: () => this.#perform(engine.closed()),
       report: (status) => this.#connectionChanged(status),

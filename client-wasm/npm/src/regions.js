@@ -49,23 +49,6 @@ export function router(http, saved, failover) {
   };
 }
 
-// Brings a tab's writes to the region of a query, by reading their keys there. Each write has its `place`, and the `region` that
-// is known to have it. Those that cannot be fetched fail one query, or the last writes to a lost region would stop all.
-export async function carry(writes, region, keyspace, collection, read) {
-  let stale;
-  await Promise.all(
-    writes.map(async (write) => {
-      if (write.region === region || write.place[0] !== keyspace || (collection && write.place[1] !== collection)) return;
-      await read(write.place).catch((error) => {
-        if (error.code !== 'stale') throw error;
-        stale = error;
-      });
-      write.region = region;
-    }),
-  );
-  if (stale) throw stale;
-}
-
 export class Regions {
   current;
   #home;

@@ -29,8 +29,12 @@ export class Keys {
 
   // Reads a key, including this client's latest write in any region.
   read(at, call, { convert = entryOf, ...more }) {
-    const read = (body, headers) => convert({ context: headers.get('shoal-context') ?? undefined, ...body }, exactValues.get(body));
-    return this.#request({ at, method: 'GET', headers: { 'shoal-context': this.own.contextOf(at) }, mayBeAbsent: true, read, ...more }, call);
+    const sent = more.headers ?? { 'shoal-context': this.own.contextOf(at) };
+    const read = (body, headers) => {
+      if (!more.parameters?.r) this.own.fetched(at, sent['shoal-context'], headers.get('shoal-region'));
+      return convert({ context: headers.get('shoal-context') ?? undefined, ...body }, exactValues.get(body));
+    };
+    return this.#request({ at, method: 'GET', headers: sent, mayBeAbsent: true, read, guard: this.own.guard, ...more }, call);
   }
 
   // A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time.
@@ -38,12 +42,12 @@ export class Keys {
     const usual = settings.w === 'majority' ? Math.floor(settings.n / 2) + 1 : settings.w;
     const isRelaxed = settings.quorum === 'sloppy' || (w ?? settings.w) === 1 || (w ?? usual) < usual;
     try {
-      return await this.read(at, isRelaxed ? call.part(0.5) : call, { parameters: { level }, canFallBack: isRelaxed });
+      return await this.read(at, isRelaxed ? call.part(0.5) : call, { parameters: { level }, canFallBack: isRelaxed, guard: null });
     } catch (error) {
       // After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
       if (!(error?.code === 'stale' ? settings.conflict === 'siblings' : isRelaxed && error?.retryable)) throw error;
     }
-    return this.read(at, call, { parameters: { level, r: isRelaxed ? 1 : null }, headers: {} });
+    return this.read(at, call, { parameters: { level, r: isRelaxed ? 1 : null }, headers: {}, guard: null });
   }
 
   // Calls `work` with a *turn*, `{ call, settings }`, when this client's earlier writes to a key have ended.
@@ -122,7 +126,8 @@ export class Keys {
     };
     const keyspaces = [...new Set(items.map(({ at }) => keyspaceOf(at)))];
     const repeat = items[0].get ? undefined : 'counts_again';
-    return this.#transport.request({ method: 'POST', path: 'batch', parameters, body: stringify(items), keyspaces, repeat, read }, call);
+    const guard = repeat ? null : this.own.guard;
+    return this.#transport.request({ method: 'POST', path: 'batch', parameters, body: stringify(items), keyspaces, repeat, read, guard }, call);
   }
 
   async #writeInSession(write, call) {

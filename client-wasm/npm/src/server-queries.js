@@ -158,8 +158,8 @@ export class Queries extends Groups {
   // Sends a scan or a query to a region that has this client's writes.
   #list(at, request, { level, below, ...options }) {
     const prefixes = (below ? ['/', '%3A', '%2F'] : ['/']).map((separator) => at + separator);
-    const prepare = (region, send) => this.#keys.own.carry(prefixes, region, send);
-    return this.#request({ ...request, parameters: { ...request.parameters, level, below: below || null }, keyspaces: [keyspaceOf(at)], prepare }, options);
+    const { guard } = this.#keys.own;
+    return this.#request({ ...request, parameters: { ...request.parameters, level, below: below || null }, keyspaces: [keyspaceOf(at)], prefixes, guard }, options);
   }
 
   // Joins responses until the limit is reached. Begins no request after the timeout.

@@ -5,7 +5,7 @@
 // - `repeat`, the effect of sending a write twice: `counts_once` or `counts_again`; and `mayBeStored` if it was sent before;
 // - `read(body, headers)`, which makes the result. A `ShoalError` that it throws is a refusal, and any other error a foreign response;
 // - `mayBeAbsent`, if `read` takes `not_found`, and `canFallBack`, if the first `unavailable` ends it;
-// - `prepare(region, send)`, which can send reads to the chosen node before each attempt;
+// - `guard(request, region, send)`, which makes each attempt, and can send other requests to the chosen node;
 // - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a number of nodes to `skip`.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn from `failed` and `served`.
 // Source: docs/design/requests.md#retries.
@@ -157,7 +157,9 @@ export class Transport {
       // The node is chosen after the wait, in which others may have found one dead.
       const attempt = () => {
         const node = route.choose([...skipped, ...failed]);
-        return this.#attempt(request, node, call, state).then((result) => ({ node, result }), (error) => ({ node, error }));
+        const send = (one) => this.#attempt(one, node, call, state);
+        const sent = request.guard?.(request, this.routes.regionOf?.(node) ?? node, send) ?? send(request);
+        return sent.then((result) => ({ node, result }), (error) => ({ node, error }));
       };
       const { node, result, error } = await (request.isUrgent ? attempt() : this.turns.take('requests', call, attempt, REQUESTS_MAX));
       if (error === undefined) return this.routes.served(node, [...skipped, ...failed]), result;
@@ -175,7 +177,6 @@ export class Transport {
 
   async #attempt(request, node, call, state) {
     const { method, path, body, repeat, attemptMs = 0, read = (body) => body } = request;
-    await request.prepare?.(this.routes.regionOf?.(node) ?? node, (first) => this.#attempt(first, node, call, {}));
     const headers = await this.headersOf(request, call);
     let ms = Math.min(call.leftMs, Math.max(call.ms * ATTEMPT_PART, attemptMs));
     if (repeat === 'counts_again') {

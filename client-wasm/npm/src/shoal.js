@@ -17,8 +17,9 @@ import { addresses, isSameCluster } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
+import { readAgain } from './own-writes.js';
 import { hull, keptRange } from './range.js';
-import { carry, levelNumber, router } from './regions.js';
+import { levelNumber, router } from './regions.js';
 import { stashOf } from './stash.js';
 import { recall, remember } from './store.js';
 import { Tabs } from './tabs.js';
@@ -45,8 +46,6 @@ export class Shoal extends Observable {
   #keyspaces = new Map();
   #requests = new Map();
   #writes = new Map();
-  // The last 256 acknowledged writes, for `carry`. Empty in a cluster without regions.
-  #acked = [];
   // Ids of those writes that no leading tab has stored yet, and the number of writes that the leading tab has.
   #untaken = new Set();
   #pending = 0;
@@ -64,6 +63,7 @@ export class Shoal extends Observable {
   // What is stored beside the replica: `cluster`, the `urls` by which pages have named it, `user` and `groups`.
   #saved = { cluster: { nodes: [] } };
   #name;
+  #own = { written: this.#shared('written'), settled: this.#shared('settled') };
   #options;
   // The error of all requests while this tab cannot load the store, or a tab leads that would not understand them.
   #failure;
@@ -86,7 +86,8 @@ export class Shoal extends Observable {
   constructor(name, options, store) {
     super();
     this.#name = name;
-    this.#options = { ...options, onCluster: (cluster) => this.#save({ cluster }) };
+    const onWrite = (region) => this.#saved.cluster.nodes.some((node) => node.region !== region) && this.#own.written({ [region]: Date.now() });
+    this.#options = { ...options, onWrite, onCluster: (cluster) => this.#save({ cluster }) };
     const check = () => {
       if (this.isOver) throw closed();
       if (this.#status.state === 'offline' && !this.#needsToken()) throw new ShoalError('offline', this.#status.problem);
@@ -166,6 +167,22 @@ export class Shoal extends Observable {
     this.#tell({ user });
   }
 
+  // Returns a function that adds `values` to a record beside the store, and returns the record.
+  #shared(part) {
+    const record = {};
+    return (values) => {
+      const place = `${this.#name}/${part}`;
+      Object.assign(record, JSON.parse(recall(place) ?? null), values);
+      // If that fails, the stored record must not replace this newer one.
+      if (values && !this.isOver && this.#store?.isLasting) remember(place, JSON.stringify(record)) || remember(place);
+      return record;
+    };
+  }
+
+  #unsave() {
+    for (const part of ['saved', 'written', 'settled']) remember(`${this.#name}/${part}`);
+  }
+
   // Resolves to the name of the store if that is lasting, for `files-queue.js`.
   async storeName() {
     await this.#started;
@@ -239,7 +256,9 @@ export class Shoal extends Observable {
         await until(() => rows.isTold, signal);
         if (rows.knows(key) && !asksNodes) return reading(key);
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
-        const fetched = new Reading(await this.#request('fetch', [keyspace, name, key, level], signal));
+        const get = async (level) => new Reading(await this.#request('fetch', [keyspace, name, key, levelNumber(level)], signal));
+        const near = await get(levelName);
+        const fetched = (await readAgain(this.#own, keyspace, this.#status.region, () => get('each'))) ?? near;
         rows.fetched.set(key, fetched);
         rows.digits.delete(key);
         return fetched;
@@ -294,7 +313,7 @@ export class Shoal extends Observable {
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.#stop();
-    remember(`${this.#name}/saved`);
+    this.#unsave();
     this.stash?.clear();
     await within(LOGOUT_MS, 'another tab does not respond, so the data is not deleted yet', () => wiped);
   }
@@ -360,9 +379,14 @@ export class Shoal extends Observable {
     const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have these keys');
     try {
       this.http.check();
-      await carry(this.#acked, this.#status.region, keyspace, collection, (place) => this.#request('fetch', place, signal));
-      const path = pathOf('query', keyspace, ...(collection ? [collection] : [])) + (level ? `?level=${level}` : '');
-      return await (this.#options.query?.(keyspace, collection, query) ?? request({ ...this.http, route: await this.http.routeOf(keyspace, signal) }, path, signal, 'POST', query));
+      if (this.#options.query) return await this.#options.query(keyspace, collection, query);
+      const path = pathOf('query', keyspace, ...(collection ? [collection] : []));
+      // The region is that of the response, because a request can move before the connection does.
+      let region;
+      const http = { ...this.http, route: await this.http.routeOf(keyspace, signal), onServed: (url, name) => ((http.route = [url]), (region = name)) };
+      const ask = (level) => request(http, path + (level ? `?level=${level}` : ''), signal, 'POST', query);
+      const near = await ask(level);
+      return (await readAgain(this.#own, keyspace, region, () => ask('each'))) ?? near;
     } catch (error) {
       throw error?.code === 'offline' ? offline : error;
     }
@@ -391,7 +415,6 @@ export class Shoal extends Observable {
   // Shows a write until the engine has stored or refused it.
   #show(write, written, isLater) {
     this.#writes.set(write.id, written);
-    written.place = write.key && [write.keyspace, write.collection, write.key];
     if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write, isLater);
   }
 
@@ -487,15 +510,13 @@ export class Shoal extends Observable {
     } else if (type === 'dismissed') {
       this.#stop();
       // This tab may have saved something since the logout.
-      remember(`${this.#name}/saved`);
+      this.#unsave();
     } else if (type === 'responded') {
       this.#responded(message);
     } else if (type === 'refused') {
       this.#mirror.known(message.keyspace, message.name)?.refuse(new ShoalError(message.code, message.text));
     } else if (type === 'resolved') {
       if (outcome === 'failed' && this.#writes.get(id)?.isUnwatched) this.#unnoticedCount++;
-      const [place, { region }] = [this.#writes.get(id)?.place, this.#status];
-      if (outcome === 'acked' && place && region) this.#acked = [...this.#acked.slice(-255), { place, region }];
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
       if (outcome !== 'posted' && outcome !== 'parked') this.#untaken.delete(id);

@@ -2,7 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Regions, carry, router } from '../src/regions.js';
+import { KEEP_MS, readAgain } from '../src/own-writes.js';
+import { Regions, router } from '../src/regions.js';
 
 function world(t, options) {
   const down = new Set();
@@ -55,18 +56,17 @@ test('a page moves to the region of a confined keyspace, and stays there', async
   for (let count = 0; count < 8; count++) assert.equal(await check(), false);
 });
 
-test('a query first reads the writes from other regions, and reports a missing one once', async () => {
-  const writes = ['eu app/c/a', 'us app/c/b', 'eu app/d/c', 'eu other/c/d'].map((text) => ({ region: text.slice(0, 2), place: text.slice(3).split('/') }));
-  const keysRead = async (region, collection, code) => {
-    const keys = [];
-    await carry(writes, region, 'app', collection, async (place) => (code ? Promise.reject({ code }) : keys.push(place[2])));
-    return keys.join('');
-  };
-  await assert.rejects(keysRead('us', 'c', 'unavailable'), { code: 'unavailable' });
-  assert.equal(await keysRead('us', 'c'), 'a');
-  await assert.rejects(keysRead('us', '', 'stale'), { code: 'stale' });
-  assert.equal(await keysRead('us', ''), '');
-  assert.equal(await keysRead('eu', 'c'), 'ab');
+test('another region is read at `each` until the writes are old, or is stale once in each keyspace', async (t) => {
+  t.mock.timers.enable({ apis: ['Date'] });
+  const shared = (record) => (values) => Object.assign(record, values);
+  const own = { written: shared({ eu: 0 }), settled: shared({}) };
+  const read = (keyspace, region, code) => readAgain(own, keyspace, region, () => (code ? Promise.reject({ code }) : 'each')).catch(({ code }) => code);
+  assert.deepEqual([await read('a', 'eu'), await read('a', 'us'), await read('a', 'us', 'offline')], [undefined, 'each', 'offline']);
+  assert.deepEqual([await read('b', 'us', 'unavailable'), await read('b', 'us')], ['stale', undefined]);
+  t.mock.timers.tick(KEEP_MS + 1);
+  assert.deepEqual([await read('a', 'us'), await read('a', 'us')], ['each', undefined]);
+  own.written({ eu: Date.now() });
+  assert.equal(await read('b', 'us'), 'each');
 });
 
 test('HTTP requests prefer the region of the connection, and stay in that of a confined keyspace', async (t) => {

@@ -7,7 +7,7 @@ import { Client, Operation } from '../src/server.js';
 const NEVER = new Promise(() => {});
 const refuse = () => Promise.reject(new TypeError('fetch failed', { cause: { syscall: 'connect' } }));
 
-// The first letters of a node's name are its region. `world[name](path)` can replace its responses. `sent` has the requests with data.
+// The first letters of a node's name are its region. `world[name](path, level)` can replace its responses. `sent` has the requests with data.
 function start(t, settings, options) {
   let now = 0;
   t.mock.timers.enable({ apis: ['setTimeout'] });
@@ -15,10 +15,11 @@ function start(t, settings, options) {
   t.mock.method(Math, 'random', () => 0.2);
   const usual = { keyspaces: { layout: 'collection', conflict: 'lww', regions: ['eu', 'us'], ...settings }, sessions: { session: 's' }, batch: [{ acks: 2 }] };
   const world = { sent: [], hosts: () => world.sent.splice(0).map(({ host }) => host).join(' ') };
-  const fetch = async ({ host, pathname }, request) => {
+  const fetch = async ({ host, pathname, searchParams }, request) => {
+    const level = searchParams.get('level');
     const path = pathname.replace('/v1', '').split('/')[1];
-    if (/data|query|batch|transaction/.test(path)) world.sent.push({ host, path, ...request });
-    const body = (await world[host]?.(path)) ?? usual[path] ?? { key: 'b', acks: 2, fallbacks: 0, rows: [], complete: true };
+    if (/data|query|batch|transaction/.test(path)) world.sent.push({ host, path, level, ...request });
+    const body = (await world[host]?.(path, level)) ?? usual[path] ?? { key: 'b', acks: 2, fallbacks: 0, rows: [], complete: true };
     const headers = new Headers({ 'shoal-region': host.slice(0, 2), 'shoal-context': 'written' });
     return body instanceof Response ? body : { ok: !body.code, headers, text: () => JSON.stringify(body) };
   };
@@ -54,6 +55,32 @@ test('a query in another region first fetches the own writes, and fails once wit
   await assert.rejects(world.shoal.findPage('k/a', { below: true }), { code: 'stale' });
   assert.deepEqual(JSON.parse(world.sent.at(-1).body), [{ at: 'k/a%3A1/b', get: true, context: 'written' }]);
   await world.shoal.findPage('k/a', { below: true });
+});
+
+test('another region is read at `each` until forgotten writes are old', async (t) => {
+  const world = start(t);
+  world.eu1 = (path) => (path === 'batch' ? Array(1000).fill({ acks: 2, fallbacks: 0, context: 'written' }) : undefined);
+  for (let round = 0; round < 11; round++) await world.shoal.applyMany(Array.from({ length: 1000 }, (_, key) => [`k/${round}/${key}`, Operation.counterAdd(1)]));
+  await world.shoal.get('k/0/0');
+  assert.equal(world.sent.at(-1).level, null);
+  world.eu1 = world.eu2 = refuse;
+  for (const [ms, level] of [[0, 'each'], [0, 'each'], [600_000, 'each'], [0, null]]) {
+    world.pass(ms);
+    await (ms ? world.shoal.findPage('k/0') : world.shoal.get('k/0/0'));
+    assert.equal(world.sent.at(-1).level, level);
+  }
+});
+
+test('a forgotten write in a lost region fails one read, and no put', async (t) => {
+  const world = start(t, { conflict: 'siblings' });
+  await world.shoal.put('k/a/old', 1);
+  world.pass(600_000);
+  await world.shoal.put('k/a/new', 1);
+  Object.assign(world, { eu1: refuse, eu2: refuse, us1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined) });
+  await world.shoal.put('k/a/b', 1);
+  await assert.rejects(world.shoal.get('k/a/old'), { code: 'stale' });
+  world.pass(600_000);
+  await world.shoal.findPage('k/a');
 });
 
 for (const [name, ...given] of [['of a confined keyspace', { confined: true, regions: ['us'] }], ['without failover', {}, { region: 'us', failover: false }]]) {

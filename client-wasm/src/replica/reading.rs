@@ -108,6 +108,16 @@ impl Replica {
         keys
     }
 
+    /// Returns whether a held key shows content that the node's region may not have yet.
+    pub(crate) fn may_be_crossing(&self, place: &Place, wall: WallTime) -> bool {
+        self.keyspace(place.keyspace).is_some_and(|info| {
+            info.area.as_ref().is_some_and(|area| area.regions.len() > 1)
+                && info.spec.ttl_max_s().is_none()
+                && !info.spec.kind.has_versions()
+                && self.held.seen(place).is_some_and(|seen| !seen.object.is_absent(info.spec.conflict(), wall))
+        })
+    }
+
     /// Returns the context of the latest write to a place, if a region may lack it.
     pub(crate) fn own_write(&self, place: &Place) -> Option<EncodedContext> {
         self.held.written.iter().find(|(known, _)| known == place).map(|(_, context)| context.clone())

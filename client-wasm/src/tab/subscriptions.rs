@@ -202,7 +202,20 @@ impl Tab {
     }
 
     fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
-        let Some(subscription) = self.subscription(collection) else { return };
+        let Some(subscription) = self.subscriptions.iter_mut().find(|open| open.collection == *collection) else {
+            return;
+        };
+        // Only a read tells a key that was deleted from one that has not reached this region.
+        if subscription.to_read.is_empty()
+            && let Some(unnamed) = &subscription.unnamed
+        {
+            for key in unnamed.iter() {
+                let place = Place { key: key.clone(), ..subscription.watching.place().clone() };
+                if self.replica.may_be_crossing(&place, now.wall) {
+                    subscription.to_read.insert(place.key);
+                }
+            }
+        }
         if let Some(key) = subscription.to_read.pop_first() {
             subscription.reading = Some(Place { key, ..subscription.watching.place().clone() });
             return;

@@ -227,7 +227,7 @@ pub enum Rule {
     FallbacksStayInRegion,
     /// A read asks other regions for the events of `min_ctx` that its own lacks.
     ContextsCrossRegions,
-    /// Such a read responds only when W replicas of its own region have what it has fetched.
+    /// With several regions, a read responds only when W replicas of its own have the events of `min_ctx`.
     FetchedWritesAreSynced,
     /// A relayed write under an index of merged values ends with a read that repairs its replica set.
     RelaysEndWithRepair,

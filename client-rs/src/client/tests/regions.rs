@@ -87,6 +87,29 @@ async fn a_scan_in_another_region_first_reads_own_writes_and_reports_a_missing_o
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_region_that_may_lack_a_forgotten_write_is_read_at_each_or_is_stale_once() {
+    for is_cut_off in [false, true] {
+        let cluster = two_regions();
+        cluster.set_holders(&[0, 3, 4, 5]);
+        let client = connect(&cluster).await;
+        counter(&client).await.add(1).await.unwrap();
+        tokio::time::advance(Duration::from_secs(601)).await;
+        for node in EU {
+            cluster.script(node, &[UNAVAILABLE, UNAVAILABLE]);
+        }
+        if is_cut_off {
+            cluster.script("a", &[UNAVAILABLE]);
+        }
+        for (level, code) in [(Some(Level::Each), is_cut_off.then_some("stale")), (None, None)] {
+            let error = counter(&client).await.read().await.err();
+            assert_eq!(error.as_ref().map(crate::Error::code), code);
+            let Some((node, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
+            assert_eq!((node.as_str(), get.level), ("a", level));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_leaves_the_region_without_failover_or_in_a_confined_keyspace() {
     for is_confined in [false, true] {
         let cluster = two_regions();

@@ -93,6 +93,15 @@ fn an_own_write_stays_visible_in_a_region_that_lacks_it() {
 
     rig.act(|tab, out| tab.fetch(5, place("b"), None, out));
     assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some()));
+
+    // The contexts of writes do not survive a reload.
+    let tab = Tab::load(rig.commits.concat(), None, 1, &mut Vec::new()).unwrap();
+    let mut next = Rig { tab, ..Rig::new() };
+    next.connect();
+    next.changes(vec![], None);
+    next.list(vec![row("a", 1)]);
+    next.show(&Object::default());
+    assert_eq!(next.view("b"), written);
 }
 
 #[test]

@@ -351,7 +351,7 @@ impl Read {
                     Step::Pending
                 }
             }
-            QuorumVerdict::Reached if self.has_crossed() => self.await_repairs(cx),
+            QuorumVerdict::Reached if self.is_spreading(cx.cluster) => self.await_repairs(cx),
             QuorumVerdict::Reached => {
                 self.repair(cx);
                 let got = self.got(cx);

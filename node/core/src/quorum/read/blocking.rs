@@ -11,6 +11,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_storage::rules::Rule;
 
 use super::Read;
+use crate::quorum::scope::local_quorum;
 use crate::quorum::tally::QuorumVerdict;
 use crate::quorum::{ClusterView, OpContext, Scope, Step};
 
@@ -38,14 +39,23 @@ impl Read {
         Ok(())
     }
 
-    /// Returns whether a quorum read has fetched `min_ctx` from another region. It then blocks, because the client's
-    /// next scan relies on the repair.
-    pub(super) fn has_crossed(&self) -> bool {
-        self.min_ctx.is_some()
-            && !self.weak
-            && self.footprint.is_none()
-            && self.replies.keys().any(|node| !self.tally.lists(*node))
-            && !Rule::FetchedWritesAreSynced.is_broken()
+    /// Returns whether `min_ctx` may come from another region, and fewer than W replicas of this one have shown it. A quorum
+    /// read then blocks, because the client's next scan relies on the repair.
+    pub(super) fn is_spreading(&self, cluster: ClusterView<'_>) -> bool {
+        let Some(seen) = self.min_ctx.as_ref().filter(|_| !self.weak && self.footprint.is_none()) else { return false };
+        if cluster.rings.iter().all(|ring| ring.sets(self.partition).len() < 2)
+            || Rule::FetchedWritesAreSynced.is_broken()
+        {
+            return false;
+        }
+        let has_it = |node: &NodeId| {
+            self.replies.get(node).is_some_and(|digest| !self.merged.is_behind(*digest, seen, self.horizon))
+        };
+        let quorum = local_quorum(cluster, self.partition, |numbers| numbers.w);
+        let is_enough = |(count, needed): (u8, u8)| count >= needed;
+        // With R < W, replicas that agree must still serve reads while no write quorum is up.
+        !is_enough(quorum.reach(has_it))
+            && (is_enough(quorum.reach(|node| cluster.is_readable(*node))) || !self.replies.keys().all(has_it))
     }
 
     /// Goes on as a blocking read.

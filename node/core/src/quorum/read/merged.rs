@@ -24,6 +24,13 @@ impl Merged {
         }
     }
 
+    /// Returns whether the shown object with this digest lacks events of `seen`, which the merged object `covers`.
+    pub(super) fn is_behind(&self, digest: Digest, seen: &EncodedContext, horizon: Day) -> bool {
+        let Self::Joined(_, known) = self else { return false };
+        let Ok(seen) = seen.claim() else { return false };
+        known.iter().any(|(shown, object)| *shown == digest && !object.context().covers_all_after(&seen, horizon))
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Same(bytes) => bytes.len(),

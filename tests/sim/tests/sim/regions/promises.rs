@@ -14,7 +14,7 @@ use shoal_protocol::region::Level::{Each, Global, Local};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::Act::{Boot, Crash, Disk, Drain, Hear, Hush, Mount, Snapshot, Stop, Wipe};
 use shoal_sim::cluster::faults::DiskAct::Slow;
-use shoal_sim::cluster::faults::Talk::FarCopies;
+use shoal_sim::cluster::faults::Talk::{FarCopies, Handoff, Repair};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_storage::rules::Rule;
 
@@ -130,6 +130,31 @@ fn a_write_that_a_read_has_fetched_stays_in_the_new_region() {
         stage.act(Boot(1));
         stage.pause(30);
         !stage.read_through(1, shop, 0).unwrap().is_absent(Conflict::Siblings, WallTime(0))
+    });
+}
+
+#[test]
+fn a_write_that_a_read_has_found_at_one_replica_reaches_a_quorum() {
+    needs(Rule::FetchedWritesAreSynced, || {
+        let (mut stage, shop) = shop_in(&[1, 3], &["eu", "us"], USUAL);
+        let play = |stage: &mut Stage, acts: Vec<_>| {
+            for act in acts {
+                stage.act(act);
+            }
+            stage.pause(30);
+        };
+        play(&mut stage, vec![Hush(0, FarCopies), Hush(1, Handoff), Crash(2), Crash(3)]);
+        let place = Stage::place(shop, 0);
+        let add =
+            Operate { place: place.clone(), operation: ADD, context: None, w: Some(1), quorum: None, level: None };
+        let Ok(ClientResponse::Written(written)) = stage.send(1, DataRequest::Operate(add)) else { panic!("no ack") };
+        play(&mut stage, vec![Hush(2, Repair), Hush(3, Repair), Boot(2), Boot(3)]);
+        play(&mut stage, vec![Disk(2, Slow(20)), Disk(3, Slow(20))]);
+        stage.send(1, DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None })).unwrap();
+        play(&mut stage, vec![Crash(2), Crash(3), Disk(2, Slow(1)), Disk(3, Slow(1))]);
+        play(&mut stage, vec![Boot(2), Boot(3)]);
+        play(&mut stage, vec![Crash(1)]);
+        !stage.read_through(2, shop, 0).unwrap().is_absent(Conflict::Siblings, WallTime(0))
     });
 }
 
