@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 import re
 import secrets
+import threading
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from dataclasses import dataclass, field, replace
@@ -197,6 +198,8 @@ class Cluster:
         """Drops the session and the sequence slots, which no other process may use."""
         self.session: Session | None = None
         self.slot, self.holder_slot, self.stamp = secrets.token_hex(8), secrets.token_hex(8), 0
+        # Another thread of the parent may have held it.
+        self.regions.lock = threading.Lock()
 
     def deadline(self) -> float:
         """Returns the end of a call that begins now, on the monotonic clock."""

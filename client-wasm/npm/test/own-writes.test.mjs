@@ -1,0 +1,33 @@
+// Own writes in Chromium, with the real nodes n1 in `eu` and n2 in `us`.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { open, tab } from './cluster.mjs';
+
+const { cluster, device } = await open('--regions', 'eu,us', '--nodes', '2');
+
+const put = (page, key) => page.evaluate((key) => shoal.collection('app/far', { keep: false }).register(key).put(1).acked, key);
+const get = (page, key) => page.evaluate((key) => shoal.collection('app/far', { keep: false }).register(key).get().catch(({ code }) => code), key);
+const find = (page) =>
+  page.evaluate(() => shoal.collection('app/far', { keep: false }).find({}).then(({ rows }) => rows.map(({ key }) => key).join(), ({ code }) => code));
+
+test('another region shows the writes of other tabs and of closed ones, or is stale once', async () => {
+  const context = await device();
+  const [writer, reader] = [await tab(context, cluster.url(), { region: 'eu' }), await tab(context, cluster.url(), { region: 'eu' })];
+  // Only the queries move.
+  await reader.route(`${cluster.url()}/v1/query/**`, (route) => route.abort());
+  await put(writer, 'a');
+  assert.equal(await find(reader), 'a');
+
+  await cluster.run(['dev', 'isolate', 'n1']);
+  await put(writer, 'b');
+  assert.equal(await find(writer), 'a,b');
+  assert.equal(await find(reader), 'stale');
+  assert.notEqual(await find(reader), 'stale');
+
+  await put(writer, 'c');
+  for (const page of [reader, writer]) await page.close();
+  const later = await tab(context, cluster.url(), { region: 'us' });
+  assert.equal(await get(later, 'c'), 'stale');
+  assert.notEqual(await get(later, 'c'), 'stale');
+});
