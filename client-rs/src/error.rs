@@ -240,6 +240,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("not_a_number", 5),
     ("unmatched", 5),
     ("not_json", 5),
+    ("not_an_object", 5),
     ("too_large", 5),
     ("held", 5),
     ("not_held", 5),

@@ -98,6 +98,10 @@ pub enum Change {
         filter: Option<String>,
         /// What else must be true of the key.
         condition: Condition,
+        /// Clients send `None`. Under `fields=`, the coordinator sets the parents of the listed fields, such as `{"place":{}}`.
+        /// The patch is then refused if it would end a lease, or replace a value or a parent that is no object.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        parents: Option<Box<str>>,
     },
     /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest` instead.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
@@ -194,6 +198,9 @@ pub enum Unmet {
     /// The patched value would exceed `VERSIONED_BYTES_MAX`.
     #[error("the patched value would be too large for a consistent keyspace")]
     TooLarge,
+    /// A patch under `fields=` would replace content that is not listed.
+    #[error("the value, or a parent of a patched field, is not an object, and this role cannot replace it")]
+    NotAnObject,
     /// The rules of groups forbid the change.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("{0}")]
@@ -321,12 +328,15 @@ impl ConditionalWrite {
     }
 
     /// Returns a hash that tells this write from another one with the same idempotency key. It leaves out the time of
-    /// expiry, which each repetition may compute anew.
+    /// expiry and the `parents`, which each repetition may compute anew.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut change = self.change.clone();
         if let Change::Put { value, .. } | Change::Patch { patch: value, .. } = &mut change {
             value.expires_at = None;
+        }
+        if let Change::Patch { parents, .. } = &mut change {
+            *parents = None;
         }
         let [a, b, c, d, ..] = *blake3::hash(&codec::encode(&(&change, self.fence))).as_bytes();
         u32::from_le_bytes([a, b, c, d])
@@ -357,7 +367,8 @@ impl Change {
             return step.written_bytes();
         }
         let filter_bytes = if let Self::Patch { filter: Some(filter), .. } = self { filter.len() } else { 0 };
-        self.value().map_or(0, |value| value.bytes.len()) + filter_bytes
+        let parents_bytes = if let Self::Patch { parents: Some(parents), .. } = self { parents.len() } else { 0 };
+        self.value().map_or(0, |value| value.bytes.len()) + filter_bytes + parents_bytes
     }
 
     /// Returns whether the change can have an expiry: it is a put or a patch.
@@ -442,6 +453,7 @@ impl Unmet {
             Self::Unmatched { .. } => "unmatched",
             Self::NotJson => "not_json",
             Self::TooLarge => "too_large",
+            Self::NotAnObject => "not_an_object",
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Group(refusal) => refusal.code(),
         }

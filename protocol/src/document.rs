@@ -15,7 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 pub use parts::{NOT_AN_OBJECT, merge_patch, whole_write};
-pub use plain::apply_merge_patch;
+pub use plain::{apply_merge_patch, replaces_parent};
 
 use crate::error::RequestError;
 use crate::json;

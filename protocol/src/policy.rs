@@ -24,7 +24,7 @@ use std::time::Duration;
 
 pub use self::check::{AccessCheck, ExplainedVerdict};
 pub use self::fields::FieldSet;
-pub(crate) use self::fields::{FieldEntry, FieldRule, measure};
+pub(crate) use self::fields::{FieldEntry, FieldRule, check_compact, measure};
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
 pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
 pub use self::profile::Profile;

@@ -33,7 +33,19 @@ UNSERVED = {"unavailable", "wrong_region"}
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
-UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced", "unmatched", "not_json", "too_large"}
+UNMET = {
+    *CHANGED,
+    "too_little",
+    "too_much",
+    "not_a_number",
+    "held",
+    "not_held",
+    "fenced",
+    "unmatched",
+    "not_json",
+    "too_large",
+    "not_an_object",
+}
 #: The same, with those of a transaction.
 VERDICTS = {*UNMET, "refused", "conflict"}
 #: The errors of reading a document that does not have the expected shape.

@@ -152,7 +152,7 @@ impl Versioned {
         condition: Condition,
     ) -> Result<Version, Error> {
         let filter = filter.where_json()?;
-        Ok(self.apply(Change::Patch { patch: value::json(patch)?, filter, condition }).await?.version)
+        Ok(self.apply(Change::Patch { patch: value::json(patch)?, filter, condition, parents: None }).await?.version)
     }
 
     /// Deletes the value if `condition` holds.

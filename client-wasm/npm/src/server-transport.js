@@ -19,7 +19,7 @@ import { Call, Turns, UnknownOutcome, checkTimeout, sleep } from './server-call.
 // The refusals that say that a key is not as it was read.
 export const CHANGED = ['changed', 'exists', 'absent'];
 // The refusals that hold for all attempts of a write.
-const VERDICTS = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'too_large', 'refused', 'conflict'];
+const VERDICTS = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'not_an_object', 'too_large', 'refused', 'conflict'];
 // One attempt may take this part of a call's time, so that a silent node leaves time for others.
 const ATTEMPT_PART = 0.3;
 // The node gets this part of an attempt's time, so that its response still arrives.

@@ -13,7 +13,7 @@ use crate::client::KeyspaceSpec;
 use crate::conditional::{Change, Condition};
 use crate::error::RequestError;
 use crate::object::{ContentType, Path, TrialWrite};
-use crate::policy::FieldSet;
+use crate::policy::{FieldSet, check_compact};
 use crate::query::{FIELD_PATH_BYTES_MAX, FieldPath};
 use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
@@ -72,6 +72,9 @@ pub enum WriteRefusal {
         /// What the policy demands.
         rule: String,
     },
+    /// White space would be stored, beyond the limits of the fields.
+    #[error("this role can only write compact JSON; remove the white space outside of strings")]
+    Padded,
     /// An expiry is a delete at a later time.
     #[error("this role cannot choose an expiry, or create a key of whose `ttl` more than half has passed")]
     Expiry,
@@ -109,11 +112,30 @@ impl Restriction {
         }
     }
 
-    /// Checks a change of a consistent key that arrives at `wall`.
+    /// Checks a change of a consistent key that arrives at `wall`. A patch gets the `parents` of a grant that allows it.
     ///
     /// # Errors
-    /// The first rule that it breaks.
-    pub fn check_change(&self, change: &Change, spec: &KeyspaceSpec, wall: WallTime) -> Result<(), WriteRefusal> {
+    /// As for `check_any`.
+    pub fn restrict_change(
+        all: &[Self],
+        change: &mut Change,
+        spec: &KeyspaceSpec,
+        wall: WallTime,
+    ) -> Result<(), RequestError> {
+        let allowing = all.iter().filter_map(|one| match one {
+            Self::Fields(fields) => one.check_change(change, spec, wall).is_ok().then(|| fields.parents()),
+            Self::Create(_) | Self::Delete => None,
+        });
+        let Some(fewest) = allowing.min_by_key(String::len) else {
+            return Self::check_any(all, |one| one.check_change(change, spec, wall));
+        };
+        if let Change::Patch { parents, .. } = change {
+            *parents = Some(fewest.into());
+        }
+        Ok(())
+    }
+
+    fn check_change(&self, change: &Change, spec: &KeyspaceSpec, wall: WallTime) -> Result<(), WriteRefusal> {
         let only = |advice| Err(WriteRefusal::Unconditional { advice });
         let (value, fields) = match (self, change) {
             (Self::Delete, Change::Delete { .. }) => return Ok(()),
@@ -134,7 +156,9 @@ impl Restriction {
 
         let Some(fields) = fields else { return Ok(()) };
         let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
-        fields.check_json(text.ok_or(WriteRefusal::NoDocument)?, &mut Path::new())
+        let text = text.ok_or(WriteRefusal::NoDocument)?;
+        check_compact(text)?;
+        fields.check_json(text, &mut Path::new())
     }
 
     /// Passes if one of `all` passes `check`.

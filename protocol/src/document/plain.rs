@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::{invalid, too_deep};
 use crate::error::RequestError;
 use crate::json;
-use crate::object::DEPTH_MAX;
+use crate::object::{DEPTH_MAX, PATCH_PARTS_MAX};
 
 /// Returns the JSON text `target` with a merge patch applied.
 ///
@@ -18,6 +18,23 @@ use crate::object::DEPTH_MAX;
 pub fn apply_merge_patch(target: &[u8], patch: &str) -> Result<String, RequestError> {
     let target: &serde_json::value::RawValue = serde_json::from_slice(target).map_err(invalid)?;
     merged(target.get(), &json::compact(patch).map_err(invalid)?, 0)
+}
+
+/// Returns whether a merge patch reaches a part of `target` that is no object, but is one in `parents`. All three are JSON;
+/// the result is `true` if one cannot be read.
+#[must_use]
+pub fn replaces_parent(target: &str, patch: &str, parents: &str) -> bool {
+    let (Ok(target), Ok(mut patch), Ok(parents)) =
+        (members(target), members(patch), json::members(parents, PATCH_PARTS_MAX))
+    else {
+        return true;
+    };
+    parents.into_iter().any(|(name, inner)| {
+        target
+            .get(&name)
+            .zip(patch.remove(&name))
+            .is_some_and(|(stored, change)| replaces_parent(stored, &change, inner))
+    })
 }
 
 fn merged(target: &str, patch: &str, depth: usize) -> Result<String, RequestError> {

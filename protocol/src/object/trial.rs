@@ -16,7 +16,7 @@ use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::projection::shown_entries;
 use crate::object::{ContentType, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
-use crate::policy::{FieldEntry, FieldRule, FieldSet, measure};
+use crate::policy::{FieldEntry, FieldRule, FieldSet, check_compact, measure};
 use crate::time::WallTime;
 
 /// A delta that was merged into a copy of its key, for `Restriction::check`.
@@ -170,7 +170,12 @@ fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), 
             None if is_top && name == MARKER_FIELD && is_empty_object(field) => {}
             None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
             Some(FieldEntry::Parent(inner)) => check_content(field, inner, path)?,
-            Some(FieldEntry::Listed(rule)) => rule.check(is_admitted(field, rule), json_bytes(field, measure), path)?,
+            Some(FieldEntry::Listed(rule)) => {
+                for text in field.written().filter_map(|(_, entry)| json_text(&entry.value)) {
+                    check_compact(text)?;
+                }
+                rule.check(is_admitted(field, rule), json_bytes(field, measure), path)?;
+            }
         }
         path.pop();
     }

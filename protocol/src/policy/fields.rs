@@ -69,6 +69,14 @@ impl FieldSet {
         self.0.get(name)
     }
 
+    /// Returns the parents as nested JSON objects: `{"place":{}}` for `place.city`.
+    pub(crate) fn parents(&self) -> String {
+        json::object(self.0.iter().filter_map(|(name, entry)| match entry {
+            FieldEntry::Parent(inner) => Some((name, inner.parents())),
+            FieldEntry::Listed(_) => None,
+        }))
+    }
+
     /// Checks a JSON object or a merge patch at `path`.
     pub(crate) fn check_json(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
         let mut names = BTreeSet::new();
@@ -110,15 +118,14 @@ impl FieldRule {
         }
     }
 
-    /// Returns whether a text is valid JSON with the type and the bounds of this field, or `null`.
+    /// Returns whether a compact text is valid JSON with the type and the bounds of this field, or `null`.
     pub(crate) fn admits(&self, text: &str) -> bool {
         let has_items = |items: FieldType| {
             let mut all_fit = true;
             json::each_element(text, &mut |item| all_fit &= items.includes(item)).is_ok() && all_fit
         };
-        let value = text.trim_ascii();
-        let fits = || self.kind.includes(value) && self.is_within_bounds(value) && self.items.is_none_or(has_items);
-        serde_json::from_str::<IgnoredAny>(text).is_ok() && (value == "null" || fits())
+        let fits = || self.kind.includes(text) && self.is_within_bounds(text) && self.items.is_none_or(has_items);
+        serde_json::from_str::<IgnoredAny>(text).is_ok() && (text == "null" || fits())
     }
 
     /// Returns whether the field takes values that are not JSON.
@@ -174,11 +181,15 @@ impl FieldType {
     }
 }
 
-/// Returns what a JSON value counts against `max_bytes`. White space around it counts, because it is stored.
+/// Refuses JSON with white space between or around its tokens.
+pub(crate) fn check_compact(text: &str) -> Result<(), WriteRefusal> {
+    if json::compact(text).is_ok_and(|compact| compact != text) { Err(WriteRefusal::Padded) } else { Ok(()) }
+}
+
+/// Returns what a JSON value counts against `max_bytes`: the text that is stored, without the quotes of a string.
 pub(crate) fn measure(text: &str) -> usize {
-    let padding = text.len() - text.trim_ascii().len();
-    let string = serde_json::from_str::<Option<String>>(&json::well_formed(text));
-    string.map_or(text.len(), |string| padding + string.unwrap_or_default().len())
+    let string = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    if text == "null" { 0 } else { string.unwrap_or(text).len() }
 }
 
 /// Most fields of a set: as many as one write can have.

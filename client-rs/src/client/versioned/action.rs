@@ -49,7 +49,10 @@ impl Action {
     /// `value` or `bad_query`.
     pub fn patch<T: Serialize + ?Sized>(key: &Versioned, patch: &T, filter: &Filter) -> Result<Self, Error> {
         let (patch, filter) = (Value { expires_at: key.key.expiry(), ..value::json(patch)? }, filter.where_json()?);
-        Ok(Self::new(key, ActionKind::Write(Change::Patch { patch, filter, condition: Condition::Always })))
+        Ok(Self::new(
+            key,
+            ActionKind::Write(Change::Patch { patch, filter, condition: Condition::Always, parents: None }),
+        ))
     }
 
     /// Adds to a whole number within `bounds`, as [`Versioned::add`] does.

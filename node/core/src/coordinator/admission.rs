@@ -174,11 +174,11 @@ impl<T: Copy> Coordinator<T> {
 
     /// Checks a request and starts its operation or task.
     fn start_one(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
-        let (client, request) = call.split();
+        let (client, mut request) = call.split();
         // Checking a request takes time, also if it is refused.
         self.quantum.spend(client.account.tenant(), start_bytes(&request));
         let granted = self.granted(reply.origin).cloned();
-        let execution = validate::permit(cluster, &client.rights, &request, granted).and_then(|permission| {
+        let execution = validate::permit(cluster, &client.rights, &mut request, granted).and_then(|permission| {
             if let DataRequest::Watch(watch) = &request {
                 client.account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&client.account, WatchDemand::of(watch))?;

@@ -4,9 +4,10 @@
 //! Source: docs/design/conditional-writes.md.
 
 use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX, Version};
-use shoal_protocol::document::apply_merge_patch;
+use shoal_protocol::document::{apply_merge_patch, replaces_parent};
 use shoal_protocol::object::{ContentType, LeaseTerms, Value, Versioned};
 use shoal_protocol::time::WallTime;
+use shoal_storage::rules::Rule;
 
 use crate::cluster::groups;
 
@@ -55,9 +56,7 @@ pub(super) fn apply(
             Ok(NextContent { number: Some(sum), ..next(Some(value), None) })
         }
         Change::Acquire { ref value, lease_ms } => {
-            if let Some(LeaseTerms { fence, lease_ms }) = lease {
-                return Err(Unmet::Held { fence, lease_ms });
-            }
+            check_no_lease(state)?;
             check(state, Condition::Absent)?;
             Ok(next(Some(value.clone()), Some(LeaseTerms { fence: version, lease_ms })))
         }
@@ -67,8 +66,10 @@ pub(super) fn apply(
         Change::Group(ref change) => {
             fitting(groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?, groups::ROW_BYTES_MAX)
         }
-        Change::Patch { ref patch, ref filter, condition } => {
+        Change::Patch { ref patch, ref filter, condition, ref parents } => {
             check(state, condition)?;
+            let parents = parents.as_deref().filter(|_| !Rule::UnlistedFieldsStay.is_broken());
+            parents.map_or(Ok(()), |parents| check_restricted(state, patch, parents))?;
             let expires_at = patch.expires_at.or(state.ledger.expires_at);
             fitting(Value { expires_at, ..patched(state, patch, filter.as_deref())? }, VERSIONED_BYTES_MAX)
         }
@@ -77,6 +78,18 @@ pub(super) fn apply(
 
 fn check(state: &Versioned, condition: Condition) -> Result<(), Unmet> {
     state.unmet_check(condition, None).map_or(Ok(()), Err)
+}
+
+fn check_no_lease(state: &Versioned) -> Result<(), Unmet> {
+    state.ledger.lease.map_or(Ok(()), |LeaseTerms { fence, lease_ms }| Err(Unmet::Held { fence, lease_ms }))
+}
+
+/// Checks that a patch under `fields=` changes nothing but the fields that it names.
+fn check_restricted(state: &Versioned, patch: &Value, parents: &str) -> Result<(), Unmet> {
+    check_no_lease(state)?;
+    let Some(value) = &state.value else { return Ok(()) };
+    let (target, patch) = (String::from_utf8_lossy(&value.bytes), String::from_utf8_lossy(&patch.bytes));
+    if replaces_parent(&target, &patch, parents) { Err(Unmet::NotAnObject) } else { Ok(()) }
 }
 
 /// Returns the value after a patch. The coordinator has checked the patch and its filter.

@@ -236,6 +236,7 @@ mod tests {
             patch: Value::json(json.to_owned()),
             filter: filter.map(Into::into),
             condition: Condition::Always,
+            parents: None,
         };
         let pay = || patch(r#"{"paid":true}"#, Some(r#"{"paid":false}"#));
         let changes = [pay(), patch(r#"{"paid":false,"n":1}"#, None), pay(), pay(), patch("{}", Some(r#"{"n":1}"#))];

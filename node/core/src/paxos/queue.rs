@@ -489,7 +489,8 @@ mod tests {
 
     #[test]
     fn a_round_takes_few_patches_however_often_it_is_filled() {
-        let change = Change::Patch { patch: Value::json("{}"), filter: None, condition: Condition::Always };
+        let change =
+            Change::Patch { patch: Value::json("{}"), filter: None, condition: Condition::Always, parents: None };
         let write =
             ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) } };
         let mut queue = queue_of(&mut ProposerShares::default(), 0, &[1; 20]);

@@ -12,7 +12,7 @@ use shoal_protocol::causality::{Context, ContextError, EncodedContext};
 use shoal_protocol::client::{
     DataRequest, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, QuorumMode, Write, check_contexts,
 };
-use shoal_protocol::conditional::{Change, Proposal};
+use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, DecodeError, Object};
@@ -46,33 +46,34 @@ pub(crate) fn is_settling_step(proposal: &Proposal) -> bool {
 }
 
 /// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` it.
-/// A restricted write to a keyspace that merges must still pass its trial (`Write::restrict`).
+/// A restricted write to a keyspace that merges must still pass its trial (`Write::restrict`). A restricted patch of a consistent
+/// key gets its `parents`, for the proposer to check.
 pub(crate) fn permit(
     cluster: ClusterView<'_>,
     rights: &Rights,
-    request: &DataRequest,
+    request: &mut DataRequest,
     granted: Option<Permission>,
 ) -> Result<Permission, RequestError> {
     let subject = request.subject();
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
     // The list of hot keys must not get those of a keyspace that is confined to other regions.
-    if !cluster.region.is_empty() && !matches!(request, DataRequest::Step(step) if is_settling_step(step)) {
+    if !cluster.region.is_empty() && !matches!(&*request, DataRequest::Step(step) if is_settling_step(step)) {
         keyspace(cluster, subject.keyspace)?;
     }
     // A forged step could decide the transaction of another client.
-    if matches!(request, DataRequest::Propose(proposal) if proposal.step().is_some()) {
+    if matches!(&*request, DataRequest::Propose(proposal) if proposal.step().is_some()) {
         return Err(RequestError::BadRequest { reason: "only nodes send the steps of transactions".into() });
     }
     if *rights == Rights::ALL {
         return Ok(Permission::Unrestricted);
     }
     // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
-    if matches!(request, DataRequest::Write(write) if write.is_restore) {
+    if matches!(&*request, DataRequest::Write(write) if write.is_restore) {
         rights.check_everywhere(Right::Admin)?;
     }
     // The change of a group names its own caller.
-    if let DataRequest::Propose(Proposal { write: Some(write), .. }) = request
+    if let DataRequest::Propose(Proposal { write: Some(write), .. }) = &*request
         && matches!(write.change, Change::Group(_))
     {
         rights.check_everywhere(Right::Admin)?;
@@ -89,19 +90,26 @@ pub(crate) fn permit(
         if let DataRequest::Propose(proposal) | DataRequest::Step(proposal) = request
             && let Some(change) = restricted_change(proposal)?
         {
-            Restriction::check_any(restrictions, |one| one.check_change(change, &info.spec, cluster.now.wall))?;
+            Restriction::restrict_change(restrictions, change, &info.spec, cluster.now.wall)?;
         }
     }
     Ok(permission)
 }
 
 /// Returns the change that a restricted caller proposes, alone or in a transaction; `None` if no value is concerned.
-fn restricted_change(proposal: &Proposal) -> Result<Option<&Change>, WriteRefusal> {
-    let (change, fence) = match (proposal.step(), &proposal.write) {
-        (Some(TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. }), _) => (change, *fence),
-        (Some(TransactionStep::Begin { .. }), _) | (None, None) => return Ok(None),
-        (Some(_), _) => return Err(WriteRefusal::Holds),
-        (None, Some(write)) => (&write.change, write.fence),
+fn restricted_change(proposal: &mut Proposal) -> Result<Option<&mut Change>, WriteRefusal> {
+    let (change, fence) = match proposal.write.as_deref_mut() {
+        None => return Ok(None),
+        Some(ConditionalWrite { change: Change::Step(step), .. }) => {
+            if matches!(**step, TransactionStep::Begin { .. }) {
+                return Ok(None);
+            }
+            let TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. } = &mut **step else {
+                return Err(WriteRefusal::Holds);
+            };
+            (change, *fence)
+        }
+        Some(ConditionalWrite { change, fence, .. }) => (change, *fence),
     };
     if fence.is_some() { Err(WriteRefusal::Fence) } else { Ok(Some(change)) }
 }

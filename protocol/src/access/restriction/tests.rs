@@ -5,6 +5,7 @@ use serde_json::{Value as Json, json};
 use super::*;
 use crate::causality::Dot;
 use crate::client::{KeyspaceKind, KeyspaceLayout};
+use crate::conditional::{ConditionalWrite, IdempotencyKey, Stamp};
 use crate::document::{merge_patch, whole_write};
 use crate::id::Actor;
 use crate::object::{Conflict, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Value, bind, merge};
@@ -90,13 +91,14 @@ fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothin
 #[test]
 fn merging_and_consistent_keyspaces_take_the_same_json() {
     for (json, expected) in [
-        (r#"{"title":"\u00e4ä","defects":9,"tags":["a","b"],"extra":{"a":{"b":1}},"place":{"city":"x"}}"#, "Ok"),
+        (r#"{"title":"\nä","defects":9,"tags":["a","b"],"extra":{"a":{"b":1}},"place":{"city":"x"}}"#, "Ok"),
         (r#"{"title":null,"votes":-1.5}"#, "Ok"),
         (r#"{"state":null}"#, "Unlisted"),
         (r#"{"place":{"zip":1}}"#, "Unlisted"),
         (r#"{"place.city":"x"}"#, "Unlisted"),
         (r#"{"place":null}"#, "Unfit"),
         (r#"{"title":"ääa"}"#, "Unfit"),
+        (r#"{"title":"\u0061"}"#, "Unfit"),
         (r#"{"title":1}"#, "Unfit"),
         (r#"{"votes":{"a":1}}"#, "Unfit"),
         (r#"{"votes":1e999}"#, "Unfit"),
@@ -123,6 +125,42 @@ fn a_consistent_key_takes_each_field_once() {
 }
 
 #[test]
+fn a_consistent_key_takes_white_space_only_in_strings() {
+    for (json, expected) in [(r#"{"title":"a b"}"#, "Ok"), (r#"{"title": "a"}"#, "Padded"), ("{} ", "Padded")] {
+        let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
+        assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), expected, "{json}");
+    }
+}
+
+#[test]
+fn a_patch_gets_the_parents_of_its_grant_and_keeps_its_digest() {
+    let patch = |parents: &str| ConditionalWrite {
+        change: Change::Patch {
+            patch: Value::json("{}"),
+            filter: None,
+            condition: Condition::Always,
+            parents: Some(parents.into()),
+        },
+        fence: None,
+        idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) },
+    };
+    let mut forged = patch("{}");
+    Restriction::restrict_change(&[CREATE, fields()], &mut forged.change, &SPEC, NOW).unwrap();
+    assert_eq!(forged, patch(r#"{"place":{}}"#));
+    assert_eq!(forged.digest(), patch("{}").digest());
+}
+
+#[test]
+fn the_put_of_a_service_survives_an_overlapping_delete_but_its_patch_does_not() {
+    let draft = delta(USER, &Object::default(), &put(r#"{"title":"a"}"#));
+    let delete = delta(USER, &draft, &Operation::Delete);
+    assert_eq!(judge(&fields(), &draft, &delete), "Ok");
+    for (approval, is_lost) in [(put(r#"{"title":"a","state":1}"#), false), (patch(r#"{"state":1}"#), true)] {
+        assert_eq!(merge(&served(&draft, &approval), &delete).is_absent(Conflict::DeleteWins, NOW), is_lost);
+    }
+}
+
+#[test]
 fn no_form_of_write_changes_an_unlisted_field() {
     let before = served(&Object::default(), &put(r#"{"title":"a","state":1,"place":{"zip":1}}"#));
     let before = served(&before, &at("state", Operation::CounterAdd { by: 1 }));
@@ -133,6 +171,7 @@ fn no_form_of_write_changes_an_unlisted_field() {
         (at("tags", Operation::SetAdd { element: Element::Text("a".into()) }), "Ok"),
         (at("tags", Operation::SetAdd { element: Element::Int(1) }), "Unfit"),
         (at("defects", Operation::CounterAdd { by: 1 }), "Unfit"),
+        (at("votes", value("1 ")), "Padded"),
         (at("title", Operation::Enable), "Unfit"),
         (at("votes", value(r#"1,"state":2"#)), "Unfit"),
         (at("votes", Operation::Put { value: bytes }), "Unfit"),
@@ -214,7 +253,7 @@ fn a_parent_takes_no_value_that_could_hide_a_concurrent_write() {
 fn a_patch_keeps_the_expiry_of_a_consistent_key() {
     for (expires_at, expected) in [(None, "Ok"), (Some(WallTime(NOW.0 + 900_000)), "Expiry")] {
         let patch = Value { expires_at, ..Value::json("{}") };
-        let change = Change::Patch { patch, filter: None, condition: Condition::Always };
+        let change = Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
         assert_eq!(name(fields().check_change(&change, &SPEC.with_ttl(Some(900)), NOW)), expected);
     }
 }

@@ -71,7 +71,7 @@ impl Teams {
         let file = json!({
             "revoke_within": revoke_within.map(|time| format!("{}ms", time.as_millis())),
             "issuer": { "main": { "url": ISSUER, "audience": "sim", "create": { "project": 1_000, "club": 1 } } },
-            "fields": { "draft": { "title": "string" } },
+            "fields": { "draft": { "title": "string", "place.city": "string", "extra": "any" } },
             "group": {
                 "club": { "admin": ["write:app/club:{group}"] },
                 "project": {
@@ -79,6 +79,7 @@ impl Teams {
                     "viewer": ["read:app/project:{group}", "read:stock/project:{group}"],
                     "author": ["create:app/project:{group} fields=draft", "create:stock/project:{group} fields=draft"],
                     "drafter": ["write:app/project:{group} fields=draft", "write:stock/project:{group} fields=draft"],
+                    "moderator": ["delete:stock/project:{group}"],
                     "editor": ["write:app/project:{group}", "write:stock/project:{group}"],
                     "admin": ["editor", "write:app/votes:{group} keys={user}:"],
                 },

@@ -53,11 +53,11 @@ impl Calls {
         let condition = if dice.percent(40) { Condition::Version(seen) } else { dice.pick(&conditions) };
         let change = match (purpose, dice.index(10)) {
             (Purpose::Register, 0..=4) => Change::Put { value, condition },
-            (Purpose::Register, 5) => Change::Patch { patch: value, filter: None, condition },
+            (Purpose::Register, 5) => Change::Patch { patch: value, filter: None, condition, parents: None },
             (Purpose::Register, 6..=7) => {
                 let least = self.keys[key].len().saturating_sub(dice.pick(&[0, 6]));
                 let filter = format!(r#"{{"n":{{"ge":{least}}}}}"#);
-                Change::Patch { patch: value, filter: Some(filter), condition: Condition::Always }
+                Change::Patch { patch: value, filter: Some(filter), condition: Condition::Always, parents: None }
             }
             (Purpose::Register, _) => Change::Delete { condition },
             (Purpose::Stock, _) => Change::Add { by: dice.pick(&[-3, -1, 2, 4]), least: Some(0), most: Some(9) },

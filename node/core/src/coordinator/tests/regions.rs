@@ -208,3 +208,22 @@ fn a_read_is_hedged_in_the_region_that_is_slow() {
     scene.wait(200);
     assert_eq!(["eu", "us", "ap"].map(|region| asked(&scene, region).len()), [2, 3, 0]);
 }
+
+#[test]
+fn a_restricted_write_is_tried_and_made_at_the_level_of_its_keyspace() {
+    let mut scene = world();
+    scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.level = Level::Global;
+    let local = client::Write { level: Some(Level::Local), ..bound(put(1).encode()) };
+    restricted::start(&mut scene, DataRequest::Write(local));
+    for node in [1, 2, 4, 5] {
+        assert!(!scene.trace.contains("validate"), "{}", scene.trace);
+        scene.respond(node, scene.state(&Object::default()));
+    }
+
+    for node in 1..=3 {
+        scene.respond(node, applied());
+    }
+    assert!(scene.response.is_none(), "{}", scene.trace);
+    relay(&mut scene, "us", &[4, 5]);
+    assert!(matches!(scene.response, Some(Ok(_))), "{}", scene.trace);
+}

@@ -11,7 +11,7 @@ fn weak_put() -> Operate {
     Operate { place: place(), operation, context: None, w: Some(1), quorum: Some(QuorumMode::Sloppy), level: None }
 }
 
-fn start(scene: &mut Scene, request: DataRequest) {
+pub(super) fn start(scene: &mut Scene, request: DataRequest) {
     let call = Call { rights: Rights::of(&["create:app".parse().unwrap()]), ..scene.call(request) };
     scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
 }
@@ -72,6 +72,17 @@ fn a_create_cannot_remove_the_write_of_a_gap() {
     read(&mut scene, &held);
     scene.respond(3, scene.state(&held));
     assert_eq!(refusal(&scene), Some("forbidden"), "{}", scene.trace);
+}
+
+#[test]
+fn a_create_is_pinned_to_the_context_of_its_trial() {
+    let deleted = Object::of_context(Context::from_iter([Dot { actor: Actor::session(20_000, 2), n: 1 }]));
+    for (held, mint) in [(Object::default(), "1 mint over 0 actors"), (deleted, "1 mint over 1 actors")] {
+        let (mut scene, operation) = (Scene::new(), Operation::Put { value: Value::json("1") });
+        start(&mut scene, DataRequest::Operate(Operate { operation, ..weak_put() }));
+        read(&mut scene, &held);
+        assert!(scene.trace.contains(mint), "{}", scene.trace);
+    }
 }
 
 #[test]

@@ -79,7 +79,7 @@ mod tests {
     }
 
     fn patch(end: Option<u64>) -> Change {
-        Change::Patch { patch: until(end), filter: None, condition: Condition::Always }
+        Change::Patch { patch: until(end), filter: None, condition: Condition::Always, parents: None }
     }
 
     fn write(stamp: u64, change: Change) -> ConditionalWrite {

@@ -234,9 +234,12 @@ impl From<Unmet> for Problem {
                 (StatusCode::CONFLICT, json!({ "fence": fence, "for_s": f64::from(lease_ms) / 1e3 }))
             }
             Unmet::Fenced { fence } => (StatusCode::CONFLICT, json!({ "fence": fence })),
-            Unmet::NotANumber | Unmet::NotHeld | Unmet::NotJson | Unmet::TooLarge | Unmet::Group(_) => {
-                (StatusCode::CONFLICT, json!({}))
-            }
+            Unmet::NotANumber
+            | Unmet::NotHeld
+            | Unmet::NotJson
+            | Unmet::NotAnObject
+            | Unmet::TooLarge
+            | Unmet::Group(_) => (StatusCode::CONFLICT, json!({})),
         };
         Self::new(status, unmet.code(), unmet.to_string()).with(more)
     }

@@ -100,7 +100,7 @@ impl DocumentWrite {
     pub(super) fn conditional(self, condition: Condition) -> Result<Change, Problem> {
         match self {
             Self::Whole(json) => Ok(Change::Put { value: object(json)?, condition }),
-            Self::Merge(json, filter) => Ok(Change::Patch { patch: object(json)?, filter, condition }),
+            Self::Merge(json, filter) => Ok(Change::Patch { patch: object(json)?, filter, condition, parents: None }),
             Self::Parts(_) => Err(Problem::request("a consistent keyspace has no counters or sets; use a merge patch")),
         }
     }

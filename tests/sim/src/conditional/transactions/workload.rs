@@ -86,7 +86,9 @@ impl ActionSource {
         match dice.index(if key == LOCK { 6 } else { 10 }) {
             0 | 1 => Change::Delete { condition },
             2..=4 => Change::Put { value, condition },
-            _ if key <= FENCED => Change::Patch { patch: value, filter: self.filter(dice, key), condition },
+            _ if key <= FENCED => {
+                Change::Patch { patch: value, filter: self.filter(dice, key), condition, parents: None }
+            }
             _ => Change::Add { by: dice.pick(&[-30, -1, 2, 40]), least: Some(0), most: None },
         }
     }

@@ -1,8 +1,9 @@
 //! Roles with `create` and `fields=`, and the groups of a service.
 
-use shoal_protocol::client::{BatchItem, Operate};
+use shoal_protocol::client::{BatchItem, OfflineTerms, Operate, OperateOnCopy};
 use shoal_protocol::conditional::Version;
 use shoal_protocol::document::{merge_patch, whole_write};
+use shoal_protocol::id::Actor;
 use shoal_protocol::object::Operation;
 use shoal_protocol::transaction::{ActionKind, KeyAction, Transaction};
 use shoal_sim::cluster::teams::addition;
@@ -14,6 +15,17 @@ const STATE: &str = r#"{"state":"approved"}"#;
 
 fn operate(place: Place, operation: Operation) -> ClientRequest {
     ClientRequest::Data(DataRequest::Operate(Operate { operation, ..addition(place) }))
+}
+
+fn transact(teams: &mut Teams, places: &[Place], change: &Change) -> ClientRequest {
+    let action =
+        |place: &Place| KeyAction { place: place.clone(), kind: ActionKind::Write(change.clone()), fence: None };
+    let (actions, idempotency_key) = (places.iter().map(action).collect(), fresh_key(teams));
+    ClientRequest::Transaction(Box::new(Transaction { actions, idempotency_key, is_sent_once: true }))
+}
+
+fn overwrite(json: &'static str) -> Change {
+    Change::Put { value: Value::json(json), condition: Condition::Always }
 }
 
 #[test]
@@ -64,7 +76,12 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
         let put =
             |json: &'static str, condition| ActionKind::Write(Change::Put { value: Value::json(json), condition });
         let patch = |json: &'static str| {
-            ActionKind::Write(Change::Patch { patch: Value::json(json), filter: None, condition: Condition::Always })
+            ActionKind::Write(Change::Patch {
+                patch: Value::json(json),
+                filter: None,
+                condition: Condition::Always,
+                parents: None,
+            })
         };
         for (user, kind, fence, wanted) in [
             (BOB, put(STATE, Condition::Absent), None, "forbidden"),
@@ -97,6 +114,92 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
 
         let lock = propose(teams, place, Some(Change::Acquire { value: Value::json(TITLE), lease_ms: 5_000 }));
         expect(teams, EVE, lock, "forbidden")
+    });
+}
+
+#[test]
+fn a_restricted_patch_replaces_no_parent_and_ends_no_lease() {
+    const CITY: &str = r#"{"place":{"city":"x"}}"#;
+    play(&[Rule::UnlistedFieldsStay], |teams| {
+        let group = teams.project(&[(EVE, "drafter")]);
+        for (user, before, json, wanted) in [
+            (EVE, overwrite("[1]"), "{}", "not_an_object"),
+            (EVE, overwrite(r#"{"place":"secret"}"#), CITY, "not_an_object"),
+            (ADA, overwrite(r#"{"place":"secret"}"#), CITY, "ok"),
+            (EVE, overwrite(r#"{"place":"secret","extra":1}"#), r#"{"extra":{"a":1}}"#, "ok"),
+            (EVE, overwrite(r#" {"place": {"zip":1}}"#), CITY, "ok"),
+            (EVE, overwrite(STATE), CITY, "ok"),
+            (EVE, Change::Acquire { value: Value::json(STATE), lease_ms: 60_000 }, TITLE, "held"),
+        ] {
+            let patch =
+                Change::Patch { patch: Value::json(json), filter: None, condition: Condition::Always, parents: None };
+            for is_single in [true, false] {
+                let key = fresh_key(teams).slot.to_string().into();
+                let other = Place { keyspace: teams.stock, ..teams.place(group, "other") };
+                let place = Place { key, ..other.clone() };
+                let setup = propose(teams, place.clone(), Some(before.clone()));
+                expect(teams, ADA, setup, "ok")?;
+
+                let request = if is_single {
+                    propose(teams, place.clone(), Some(patch.clone()))
+                } else {
+                    transact(teams, &[place.clone(), other], &patch)
+                };
+                let found = match teams.call(user, 0, request) {
+                    Ok(ClientResponse::Decided(Err(unmet))) => unmet.code().to_owned(),
+                    Ok(ClientResponse::Transacted(Err(actions))) => actions[0].unmet.code().to_owned(),
+                    response => code(&response),
+                };
+                same(found, wanted)?;
+                same(state_at(teams, ADA, place).value.as_ref() != before.value(), wanted == "ok")?;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_transaction_that_only_deletes_needs_the_right_to_delete() {
+    play(&[], |teams| {
+        let group = teams.project(&[(BOB, "moderator"), (EVE, "drafter")]);
+        let places = ["a", "b"].map(|key| Place { keyspace: teams.stock, ..teams.place(group, key) });
+        let (put, delete) = (overwrite(TITLE), Change::Delete { condition: Condition::Always });
+        for (user, change, wanted, exists) in [
+            (ADA, &put, "ok", true),
+            (EVE, &delete, "forbidden", true),
+            (BOB, &delete, "ok", false),
+            (BOB, &put, "forbidden", false),
+        ] {
+            let request = transact(teams, &places, change);
+            expect(teams, user, request, wanted)?;
+            same(places.clone().map(|place| state_at(teams, ADA, place).value.is_some()), [exists; 2])?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_removal_of_an_offline_write_takes_only_listed_fields() {
+    play(&[Rule::UnlistedFieldsStay], |teams| {
+        let group = teams.project(&[(EVE, "drafter")]);
+        for (key, stored, wanted) in [("a", TITLE, "ok"), ("b", STATE, "forbidden")] {
+            let place = teams.place(group, key);
+            expect(teams, ADA, operate(place.clone(), merge_patch(stored).unwrap()), "ok")?;
+            let Ok(ClientResponse::Got(got)) = teams.call(EVE, 0, read(place.clone())) else { panic!() };
+            let seen = Object::decode(&got.object).unwrap();
+
+            let terms = OfflineTerms { date: seen.hlc_max(), removal: seen.removal(Actor(0)).encode() };
+            let request = OperateOnCopy {
+                place,
+                operation: merge_patch(TITLE).unwrap(),
+                seen: None,
+                contexts: vec![got.context],
+                offline: Some(Box::new(terms)),
+                level: None,
+            };
+            expect(teams, EVE, ClientRequest::Data(DataRequest::OperateOnCopy(request)), wanted)?;
+        }
+        Ok(())
     });
 }
 
