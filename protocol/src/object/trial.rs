@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::access::{WriteRefusal, is_default_expiry};
+use crate::causality::Context;
 use crate::client::KeyspaceSpec;
 use crate::document::element_json;
 use crate::json;
@@ -35,6 +36,18 @@ impl<'a> TrialWrite<'a> {
     #[must_use]
     pub fn new(before: &'a Object, delta: &Object, spec: &'a KeyspaceSpec, wall: WallTime) -> Self {
         Self { before, content: content_of(&delta.body, &before.body), after: merge(before, delta), spec, wall }
+    }
+
+    /// Returns what the copy knows of the delta's dots: their stored values, or their removal. `None` if all are new.
+    ///
+    /// Merge it into the delta before a replica gets that. The trial ignores what a removed dot carries, but a memtable joins
+    /// deltas without their row. There, such a value would win by its date, and the real one would be pruned.
+    #[must_use]
+    pub fn correction(&self) -> Option<Object> {
+        let stored = stored_values(&self.content, &self.before.body);
+        let removed = self.content.dots().filter(|dot| !self.after.body.contains(*dot));
+        let known: Context = removed.chain(stored.dots()).collect();
+        (!known.is_empty()).then(|| Object::new(known, stored))
     }
 
     pub(crate) fn check_delete(&self) -> Result<(), WriteRefusal> {
@@ -127,6 +140,14 @@ fn content_of(delta: &Body, before: &Body) -> Body {
     });
     let map = delta.map.parts(&|name, field| content_of(field, before.map.get(name).unwrap_or(&absent)));
     Body { counter, map, ..own_part(delta) }
+}
+
+/// Returns the values that `before` has under the dots of `delta`, at the same places.
+fn stored_values(delta: &Body, before: &Body) -> Body {
+    let absent = Body::default();
+    let register = before.register.filter(&|dot, _| delta.register.contains(dot));
+    let map = delta.map.parts(&|name, field| stored_values(field, before.map.get(name).unwrap_or(&absent)));
+    Body { register, map, ..Body::default() }
 }
 
 /// Returns a place without its fields.

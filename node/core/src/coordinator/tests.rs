@@ -69,6 +69,8 @@ struct Scene {
     clocks_differ: bool,
     calendar: Calendar,
     requests: Vec<(RequestId, NodeId)>,
+    /// The last request to a replica.
+    last_request: Option<ReplicaRequest>,
     watches: shared_polls::WatchTraffic,
     trace: String,
     /// The last response to a caller.
@@ -107,6 +109,7 @@ impl Scene {
             clocks_differ: false,
             calendar: Calendar::default(),
             requests: Vec::new(),
+            last_request: None,
             watches: shared_polls::WatchTraffic::default(),
             trace: String::new(),
             response: None,
@@ -149,6 +152,7 @@ impl Scene {
             let OutgoingRequest { to, request_id, request, .. } = outgoing;
             self.requests.push((request_id, to));
             self.trace.push_str(&format!("request {} {}\n", to.0, word(&request)));
+            self.last_request = Some(request);
         }
         for effect in out {
             self.trace.push_str(&match effect {
@@ -171,9 +175,8 @@ impl Scene {
     }
 
     fn call<R>(&self, request: R) -> Call<R> {
-        let deadline = self.now.instant + self.deadline;
         let account = self.coordinator.budget.account(self.tenant);
-        Call { session: SESSION, rights: Rights::ALL, account, deadline, request }
+        Call { session: SESSION, rights: Rights::ALL, account, deadline: self.now.instant + self.deadline, request }
     }
 
     fn start(&mut self, request: impl Into<DataRequest>) {
@@ -220,11 +223,10 @@ fn put(n: u64) -> Object {
 }
 
 fn bound(delta: Bytes) -> client::Write {
-    let contexts = Vec::new();
     client::Write {
         place: place(),
         delta,
-        contexts,
+        contexts: Vec::new(),
         w: None,
         quorum: None,
         can_fall_back: false,

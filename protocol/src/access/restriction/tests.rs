@@ -9,6 +9,7 @@ use crate::document::{merge_patch, whole_write};
 use crate::id::Actor;
 use crate::object::{Conflict, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Value, bind, merge};
 use crate::policy::{Policy, PolicyError};
+use crate::time::Hlc;
 
 const NOW: WallTime = WallTime(1 << 30);
 const USER: Actor = Actor::session(20_000, 1);
@@ -85,6 +86,31 @@ fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothin
     for other in [patch(r#"{"a":1}"#), Operation::CounterAdd { by: 1 }, Operation::Delete] {
         assert_eq!(judge(&CREATE, &absent, &delta(USER, &absent, &other)), "NoCreation");
     }
+}
+
+#[test]
+fn a_reused_dot_changes_nothing_in_a_memtable_that_lacks_the_row() {
+    let marker = |prev, n, date| {
+        let mint = Mint { dot: Dot { actor: USER, n }, prev, hlc: Hlc(date), total: None };
+        bind(&at(MARKER_FIELD, value("{}")), &mint, &Object::default()).unwrap()
+    };
+    let row = served(&marker(0, 2, 5), &patch(r#"{"state":"rejected"}"#));
+    let (repeated, backdated, removed) = (marker(1, 2, 5), marker(1, 2, 1), marker(0, 1, 9));
+    let sent = |delta: &Object| {
+        assert_eq!([judge(&CREATE, &row, delta), judge(&fields(), &row, delta)], ["Ok", "Ok"]);
+        merge(delta, &TrialWrite::new(&row, delta, &SPEC, NOW).correction().unwrap())
+    };
+    let flushed = |delta: &Object| {
+        let mut memtable = merge(&repeated, delta);
+        memtable.prune_lww();
+        merge(&row, &memtable)
+    };
+
+    assert!(flushed(&removed).is_absent(Conflict::DeleteWins, NOW));
+    assert_eq!(flushed(&sent(&removed)), row);
+    assert_eq!(sent(&repeated), repeated);
+    assert_eq!(sent(&backdated), repeated);
+    assert_eq!(TrialWrite::new(&Object::default(), &repeated, &SPEC, NOW).correction(), None);
 }
 
 #[test]

@@ -75,6 +75,16 @@ fn a_create_cannot_remove_the_write_of_a_gap() {
 }
 
 #[test]
+fn replicas_get_no_value_under_a_removed_dot() {
+    let (mut scene, removed, mut held) = (Scene::new(), Object::of_context(put(1).context().clone()), put(2));
+    held.merge_into(&removed);
+    start(&mut scene, write(None).into());
+    read(&mut scene, &held);
+    let Some(ReplicaRequest::Validate { delta, .. }) = &scene.last_request else { panic!("{}", scene.trace) };
+    assert_eq!(*delta, removed.encode());
+}
+
+#[test]
 fn a_create_waits_for_the_quorum_of_its_keyspace() {
     let mut scene = Scene::new();
     start(&mut scene, write(Some(1)).into());

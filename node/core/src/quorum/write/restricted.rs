@@ -10,7 +10,7 @@ use shoal_protocol::causality::{Context, Dot, EncodedContext};
 use shoal_protocol::client::{ClientResponse, Get, QuorumMode};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Mint, Object, TrialWrite, bind_offline, bind_seen};
+use shoal_protocol::object::{Mint, Object, TrialWrite, bind_offline, bind_seen, merge};
 use shoal_protocol::time::WallTime;
 use shoal_storage::rules::Rule;
 
@@ -92,7 +92,14 @@ impl Write {
             Err(WriteRefusal::ChangesUnlisted { .. }) if Rule::UnlistedFieldsStay.is_broken() => Ok(()),
             Ok(()) if lacks_events && *restriction != Restriction::Delete => Err(WriteRefusal::UnknownEvents),
             verdict => verdict,
-        })
+        })?;
+
+        if let Payload::Bound { delta: sent, .. } = &mut self.payload
+            && let Some(correction) = trial.correction()
+        {
+            *sent = merge(&delta, &correction).encode();
+        }
+        Ok(())
     }
 
     /// Keeps an operation from replacing what arrives after `found`. Returns the delta of the write at a replica with that object.
