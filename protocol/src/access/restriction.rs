@@ -104,7 +104,8 @@ impl Restriction {
             Self::Create(fields) => {
                 trial.check_create()?;
                 fields.as_ref().map_or(Ok(()), |fields| trial.check_fields(fields))?;
-                trial.check_expiries()
+                trial.check_expiries()?;
+                trial.check_shown()
             }
         }
     }

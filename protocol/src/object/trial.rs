@@ -70,6 +70,11 @@ impl<'a> TrialWrite<'a> {
         }
     }
 
+    /// Checks that a create shows. Fields that it left hidden would appear in the next document of the key, whoever writes that.
+    pub(crate) fn check_shown(&self) -> Result<(), WriteRefusal> {
+        if self.is_absent(&self.after) && !self.is_repetition() { Err(WriteRefusal::NoCreation) } else { Ok(()) }
+    }
+
     pub(crate) fn check_fields(&self, fields: &FieldSet) -> Result<(), WriteRefusal> {
         check_content(&self.content, fields, &mut Path::new())?;
 

@@ -89,6 +89,14 @@ fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothin
 }
 
 #[test]
+fn a_create_leaves_no_hidden_fields() {
+    let marker = delta(USER, &Object::default(), &at(MARKER_FIELD, value("{}")));
+    let forged = merge(&marker, &delta(USER, &marker, &at("title", value("1"))));
+    assert_eq!(judge(&CREATE, &Object::default(), &forged), "Ok");
+    assert_eq!(judge(&CREATE, &served(&marker, &Operation::Delete), &forged), "NoCreation");
+}
+
+#[test]
 fn a_reused_dot_changes_nothing_in_a_memtable_that_lacks_the_row() {
     let marker = |prev, n, date| {
         let mint = Mint { dot: Dot { actor: USER, n }, prev, hlc: Hlc(date), total: None };
