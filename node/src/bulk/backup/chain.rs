@@ -37,6 +37,8 @@ pub(super) struct KeyspaceContent {
     pub(super) changes: Vec<StoredRun>,
     /// Uncompressed size of all runs.
     pub(super) bytes: u64,
+    /// Records in all runs, including those that a later run supersedes.
+    pub(super) records: u64,
     id: String,
     /// The partitions that need an earlier backup.
     open: Vec<usize>,
@@ -90,7 +92,7 @@ impl KeyspaceContent {
     fn new(saved: &Saved) -> Self {
         let (name, id, open) = (saved.name.clone(), saved.id.clone(), (0..saved.partitions.len()).collect());
         let (settings, indexes, quotas) = (saved.settings.clone(), saved.indexes.clone(), saved.quotas.clone());
-        Self { name, settings, indexes, quotas, bases: Vec::new(), changes: Vec::new(), bytes: 0, id, open }
+        Self { name, settings, indexes, quotas, bases: Vec::new(), changes: Vec::new(), bytes: 0, records: 0, id, open }
     }
 
     /// Returns a digest of the runs.
@@ -109,7 +111,10 @@ impl KeyspaceContent {
             |frame: &RecordFrame| (Arc::clone(&parts[frame.part]), frame.offset..frame.offset + frame.stored_bytes);
 
         for partition in self.open.iter().map(|index| &saved.partitions[*index]) {
-            self.bytes += partition.runs.iter().flatten().map(|frame| frame.counts.bytes).sum::<u64>();
+            for frame in partition.runs.iter().flatten() {
+                self.bytes += frame.counts.bytes;
+                self.records += frame.counts.records;
+            }
             let mut runs = partition.runs.iter().map(|run| run.iter().map(range_of).collect::<StoredRun>());
             if partition.is_whole {
                 self.bases.extend(runs.next());

@@ -130,13 +130,19 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let mut all = LineCounts::default();
     for RestoreTarget { saved, into, there, .. } in targets {
         let counts = restore.restore(saved, into, there).await?;
-        let LineCounts { imported, expired, failed, .. } = counts;
+        let LineCounts { lines, imported, expired, failed, .. } = counts;
+        let superseded = saved.records.saturating_sub(lines);
         if out.is_json() {
             out.document(&json!({
-                "backup": id, "keyspace": saved.name, "into": into, "records": imported, "expired": expired, "failed": failed,
+                "backup": id, "keyspace": saved.name, "into": into, "records": imported,
+                "superseded": superseded, "expired": expired, "failed": failed,
             }))?;
         } else {
             note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
+            if superseded > 0 {
+                let records = plural(superseded, "superseded record");
+                note(format_args!("note: left out {records}; the backup also has a later state of each such key"));
+            }
             counts.note_left_out();
         }
         if saved.settings.spec.kind.has_versions() {

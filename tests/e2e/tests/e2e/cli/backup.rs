@@ -61,7 +61,10 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
         let saved = run(&format!("backup export backup {keyspace}"));
         assert_eq!(saved.lines().map(str::to_owned).collect::<BTreeSet<_>>(), exported(&dev, keyspace));
     }
-    run("restore backup --keyspace app --into copy");
+    // The chain has 21 records. A change and a deletion supersede one each.
+    let restored: serde_json::Value =
+        serde_json::from_str(&run("restore backup --keyspace app --into copy --json")).unwrap();
+    assert_eq!(["records", "superseded"].map(|name| restored[name].as_u64().unwrap()), [19, 2]);
     assert_eq!(exported(&dev, "copy"), exported(&dev, "app"));
     assert!(run("backup export backup cache --backup 1").contains("old"));
 }
