@@ -321,7 +321,7 @@ impl ConditionalWrite {
     }
 
     /// Returns a hash that tells this write from another one with the same idempotency key. It leaves out the time of
-    /// expiry, which each repetition may compute anew.
+    /// expiry, which a client may recompute for each repetition.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut change = self.change.clone();

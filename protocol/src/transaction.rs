@@ -162,7 +162,7 @@ impl Transaction {
     }
 
     /// Returns a hash that tells this transaction from another one with the same idempotency key. It leaves out the times of
-    /// expiry, which each repetition may compute anew.
+    /// expiry, which a client may recompute for each repetition.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut hasher = blake3::Hasher::new();

@@ -25,7 +25,8 @@ export const chunkKey = ({ stem, upload }, index) => `${stem}~${upload}~${hex(in
 export const notFound = (id) => new ShoalError('not_found', `the file ${id} is deleted, or its upload has not finished`);
 export const incomplete = (message) => Object.assign(new ShoalError('incomplete', message), { retryable: true });
 
-// `now` is the time of a node. The gaps between the two ranges keep a commit and a sweep apart.
+// An upload's id begins with its start time. `now` is a node's clock, in milliseconds. A client commits an upload for 3 days, and a sweep
+// deletes its chunks only after 7, so no sweep deletes chunks during their commit. The negative ages allow for clock skew.
 export const newUpload = (now) => hex(now, 12) + randomHex().slice(24);
 export const mayCommit = (upload, now) => isAged(upload, now, -0.5, 3);
 export const maySweep = (upload, now) => !isAged(upload, now, -1, 7);
@@ -76,7 +77,7 @@ export function checkKeyspace({ name, conflict, layout, ttl, ttl_max, n, r, w })
   throw new ShoalError('bad_request', `the keyspace ${name} cannot hold files: it needs lww or delete_wins, collections, r + w > n, and no ttl`);
 }
 
-// Returns what is known of a new file before it is read.
+// Returns the stem, name, type and size of a new file, without reading its data. The size of a stream is 0.
 export function describe(data, { name = data?.name ?? '', type = data?.type || BINARY, prefix }) {
   if (!isShortText(name, 1024) || !isShortText(type, 256)) throw new ShoalError('bad_request', '`name` must be a text of at most 1,024 bytes, and `type` one of 256');
   return { stem: checkPrefix(prefix) + randomHex(), name, type, size: checkSize(data?.size ?? data?.byteLength ?? 0) };
@@ -84,10 +85,10 @@ export function describe(data, { name = data?.name ?? '', type = data?.type || B
 
 export const encodeManifest = ({ name, type, size, upload, sha256 }) => ({ file: 1, name, type, size, chunk_bytes: CHUNK_BYTES, upload, sha256 });
 
-// Every reader sees the stem and the `upload` in the keys of the chunks, so those do not prove whose manifest this is.
+// Every reader sees the stem and the `upload` in the keys of the chunks, so a forged manifest can have both. This compares all fields.
 export const isManifestOf = (file, json) => Object.entries(encodeManifest(file)).every(([name, value]) => JSON.stringify(json?.[name]) === JSON.stringify(value));
 
-// Any writer of the collection can have made `json`.
+// Validates a stored manifest, which any writer of the collection can have forged. Returns it with the id of its file.
 export async function decodeManifest(stem, json) {
   const { file, name, type, size, chunk_bytes, upload, sha256 } = json ?? {};
   const isHex = (text, digits) => isText(text) && text.length === digits && !/[^0-9a-f]/.test(text);

@@ -17,7 +17,7 @@ use crate::distance::Distance;
 /// A step. All but `Prepare` and `Resolve` go to the anchor, ignore its intent, and have the result `Record`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionStep {
-    /// Make the record pending with a new attempt, if it is absent or pending with `over`.
+    /// Make the record pending with a new attempt, if it is absent or pending with `overdue`.
     /// Errors: `IdempotencyKeyRefused` if it may have been dropped, `IdempotencyKeyReused`, `Overloaded`.
     Begin {
         /// See `Transaction::digest`.
@@ -25,7 +25,7 @@ pub enum TransactionStep {
         /// A number by which the sender recognizes its attempt, also if this step is applied twice.
         coordinator: u64,
         /// The attempt of another coordinator that has taken too long.
-        over: Option<AttemptId>,
+        overdue: Option<AttemptId>,
         /// When others may abort the new attempt.
         timeouts: AttemptTimeouts,
     },

@@ -211,7 +211,9 @@ fn a_repetition_takes_a_pending_attempt_over_after_a_second() {
     for expected in [None, Some(ATTEMPT)] {
         script.reply("a Begin", record(OF_RIVAL));
         script.wait(500);
-        assert!(matches!(script.open[0].1.step(), Some(TransactionStep::Begin { over, .. }) if *over == expected));
+        assert!(
+            matches!(script.open[0].1.step(), Some(TransactionStep::Begin { overdue, .. }) if *overdue == expected)
+        );
     }
 }
 

@@ -34,9 +34,9 @@ impl Draft {
                 self.expire();
                 return Ok(StepResult::Resolved);
             }
-            TransactionStep::Begin { digest, coordinator, over, timeouts } => {
+            TransactionStep::Begin { digest, coordinator, overdue, timeouts } => {
                 let pending = RecordState::Pending { attempt: AttemptId(self.last.0 + 1), coordinator, timeouts };
-                self.begin_record(idempotency_key, digest, pending, over)?;
+                self.begin_record(idempotency_key, digest, pending, overdue)?;
             }
             TransactionStep::Commit { attempt, ref keys } => self.commit_record(idempotency_key, attempt, keys)?,
             TransactionStep::Abort(attempt) => self.abort_record(idempotency_key, attempt),

@@ -31,11 +31,11 @@ impl Draft {
         key: IdempotencyKey,
         digest: u32,
         pending: RecordState,
-        over: Option<AttemptId>,
+        overdue: Option<AttemptId>,
     ) -> Result<(), Unapplied> {
         self.check_record_key(key, digest)?;
         if let Some(state) = self.record_mut(key) {
-            if !over.is_some_and(|over| is_pending_with(state, over)) {
+            if !overdue.is_some_and(|attempt| is_pending_with(state, attempt)) {
                 return Ok(());
             }
             *state = pending;

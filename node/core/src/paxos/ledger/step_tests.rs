@@ -12,7 +12,7 @@ use super::*;
 const NOW: WallTime = WallTime(1_000_000);
 const ADD: Change = Change::Add { by: 1, least: None, most: None };
 const BEGIN: TransactionStep =
-    TransactionStep::Begin { digest: 0, coordinator: 0, over: None, timeouts: AttemptTimeouts::NONE };
+    TransactionStep::Begin { digest: 0, coordinator: 0, overdue: None, timeouts: AttemptTimeouts::NONE };
 const REFUSE: TransactionStep = TransactionStep::Refuse { digest: 0, unmet: Vec::new() };
 
 fn draft() -> Draft {
@@ -76,21 +76,21 @@ fn only_the_pending_attempt_commits_and_no_late_step_undoes_that() {
     let pending = |attempt| {
         record(RecordState::Pending { attempt: AttemptId(attempt), coordinator: 0, timeouts: AttemptTimeouts::NONE })
     };
-    let begin_over = |over| TransactionStep::Begin {
+    let take_over = |attempt| TransactionStep::Begin {
         digest: 0,
         coordinator: 0,
-        over: Some(AttemptId(over)),
+        overdue: Some(AttemptId(attempt)),
         timeouts: AttemptTimeouts::NONE,
     };
 
     assert_eq!(run(BEGIN), pending(10_001));
     for step in
-        [begin_over(10_001), begin_over(10_001), BEGIN, commit(10_001, 1), TransactionStep::Abort(AttemptId(10_001))]
+        [take_over(10_001), take_over(10_001), BEGIN, commit(10_001, 1), TransactionStep::Abort(AttemptId(10_001))]
     {
         assert_eq!(run(step), pending(10_002));
     }
     let committed = run(commit(10_002, 1));
-    for step in [begin_over(10_002), REFUSE, TransactionStep::Abort(AttemptId(10_002))] {
+    for step in [take_over(10_002), REFUSE, TransactionStep::Abort(AttemptId(10_002))] {
         assert_eq!(run(step), committed);
     }
     let finished = record(RecordState::Finished(vec![ActionResult::default()]));

@@ -161,11 +161,12 @@ impl TwoPhaseCommit {
     }
 
     fn begin(&mut self, cx: &mut TaskContext<'_>, rival: Option<(AttemptId, Instant)>) -> TransactionEnd {
-        let over = rival.filter(|(_, overdue)| *overdue <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
+        let overdue = rival.filter(|(_, due_at)| *due_at <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
         let left = cx.client.deadline.since(cx.cluster.now.instant);
         let [blocking_ms, recovery_ms] = [self.blocking_timeout.min(left), left].map(|time| time.as_millis() as u64);
         let timeouts = AttemptTimeouts { blocking_ms, recovery_ms };
-        let step = TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), over, timeouts };
+        let step =
+            TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), overdue, timeouts };
         self.send_to_anchor(cx, step, CommitStage::Beginning(rival))
     }
 

@@ -161,7 +161,7 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
             let begun = bank.step(
                 0,
                 key,
-                TransactionStep::Begin { digest: 0, coordinator: 0, over: None, timeouts: AttemptTimeouts::NONE },
+                TransactionStep::Begin { digest: 0, coordinator: 0, overdue: None, timeouts: AttemptTimeouts::NONE },
             );
             let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = begun else { panic!("{begun:?}") };
             let keys = [(0, -1), (1, 1)].map(|(account, by)| {

@@ -105,7 +105,7 @@ impl Accounts {
             TransactionStep::Begin {
                 digest: 1,
                 coordinator: earlier.id.0,
-                over: Some(earlier.id),
+                overdue: Some(earlier.id),
                 timeouts: AttemptTimeouts::NONE,
             },
         );
