@@ -23,7 +23,7 @@ use crate::time::Hlc;
 #[non_exhaustive]
 pub enum RequestError {
     /// The request is invalid. Nothing changed.
-    #[error("bad request: {reason}")]
+    #[error("{reason}")]
     BadRequest {
         /// The rule that it breaks.
         reason: String,
