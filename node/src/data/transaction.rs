@@ -1,7 +1,8 @@
 //! Several keys of consistent keyspaces at once: the commands `transaction` and `snapshot`.
 
-use shoal_client::{Action, ActionKind, Client};
+use shoal_client::{Action, ActionKind, Client, Error};
 use shoal_protocol::address::Address;
+use shoal_protocol::transaction::UnmetAction;
 use shoal_server::json::reports::plain;
 use shoal_server::{JsonAction, JsonTransaction};
 
@@ -34,7 +35,7 @@ pub(crate) struct SnapshotArgs {
 pub(crate) async fn run(args: TransactionArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let text = source(&if args.file == "-" { args.file } else { format!("@{}", args.file) })?;
     let client = connect.open().await?;
-    let transaction = JsonTransaction::parse(&text, client.time()).map_err(shoal_client::Error::from)?;
+    let transaction = JsonTransaction::parse(&text, client.time()).map_err(Error::from)?;
     commit(&client, &transaction, out).await
 }
 
@@ -50,12 +51,22 @@ async fn commit(client: &Client, transaction: &JsonTransaction, out: &mut Output
         let key = versioned(client, address).await?;
         actions.push(Action::new(&fence.map_or_else(|| key.clone(), |fence| key.fenced(fence)), kind.clone()));
     }
-    let results = match transaction.idempotency_key {
-        Some(idempotency_key) => client.commit_once(idempotency_key, actions).await.map_err(|error| {
-            if error.may_have_happened() { Failure::from(error).hint(SAFE_TO_REPEAT) } else { error.into() }
-        })?,
-        None => client.commit(actions).await?,
+    let outcome = match transaction.idempotency_key {
+        Some(idempotency_key) => client.commit_once(idempotency_key, actions).await,
+        None => client.commit(actions).await,
     };
+    if out.is_json()
+        && let Err(Error::Refused(refused)) = &outcome
+    {
+        let unmet: Vec<_> =
+            refused.iter().map(|action| UnmetAction { index: action.index as u16, unmet: action.unmet }).collect();
+        // The exit code must tell of the refusal, also if standard output is closed.
+        drop(out.document(&transaction.refusal(&unmet)).and_then(|()| out.flush()));
+    }
+    let results = outcome.map_err(|error| {
+        let is_repeatable = error.may_have_happened() && transaction.idempotency_key.is_some();
+        if is_repeatable { Failure::from(error).hint(SAFE_TO_REPEAT) } else { error.into() }
+    })?;
     if out.is_json() {
         return out.document(&transaction.response(&results).map_err(|error| Failure::new(SYSTEM, error))?);
     }

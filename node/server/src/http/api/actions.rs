@@ -4,14 +4,16 @@
 //! operation on one key.
 //! Source: docs/formats/http.md#transactions.
 
+use axum::http::StatusCode;
 use serde::Serialize;
+use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
 use shoal_protocol::address::Address;
 use shoal_protocol::conditional::{Change, Condition, IdempotencyKey, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::View;
 use shoal_protocol::time::WallTime;
-use shoal_protocol::transaction::{ACTIONS_COUNT_MAX, ActionKind, ActionResult};
+use shoal_protocol::transaction::{ACTIONS_COUNT_MAX, ActionKind, ActionResult, UnmetAction};
 
 use super::Problem;
 use super::conditional::{RequestedChange, Terms, parse_idempotency_key};
@@ -103,6 +105,25 @@ impl JsonTransaction {
             ResultDocument { version, value: result.number, record, superseded }
         });
         to_raw_value(&ResultsDocument { results: documents.collect() })
+    }
+
+    /// Returns the response to the refused transaction, without HTTP's status: `{"code", "detail", "unmet": [...]}`.
+    #[must_use]
+    pub fn refusal(&self, unmet: &[UnmetAction]) -> serde_json::Value {
+        self.problem(unmet).into_members()
+    }
+
+    pub(super) fn problem(&self, unmet: &[UnmetAction]) -> Problem {
+        let (mut reasons, mut documents) = (Vec::new(), Vec::new());
+        for &UnmetAction { index, unmet } in unmet {
+            let Some(JsonAction { at, .. }) = self.actions.get(usize::from(index)) else { return Problem::senseless() };
+            reasons.push(format!("{at}: {unmet}"));
+            let mut document = Problem::from(unmet).into_members();
+            document["index"] = json!(index);
+            document["at"] = json!(at);
+            documents.push(document);
+        }
+        Problem::new(StatusCode::CONFLICT, "refused", reasons.join("; ")).with(json!({ "unmet": documents }))
     }
 }
 

@@ -5,11 +5,10 @@
 
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
 use shoal_protocol::client::{ClientRequest, ClientResponse};
-use shoal_protocol::transaction::{KeyAction, Transaction, UnmetAction};
+use shoal_protocol::transaction::{KeyAction, Transaction};
 
 use super::actions::{JsonAction, JsonTransaction};
 use super::conditional::{Terms, new_idempotency_key};
@@ -34,24 +33,11 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: 
 
     let response = caller.request(timeout_ms, ClientRequest::Transaction(Box::new(transaction))).await?;
     let ClientResponse::Transacted(outcome) = response else { return Err(Problem::senseless()) };
-    let results = outcome.map_err(|unmet| refusal(&sent.actions, &unmet))?;
+    let results = outcome.map_err(|unmet| sent.problem(&unmet))?;
     let values_bytes = results.iter().flat_map(|result| &result.value).map(|value| value.bytes.len()).sum();
     let text = caller.beside(values_bytes, move || sent.response(&results)).await?.map_err(Problem::damaged)?;
     if !is_read_only {
         caller.held.force_text(text.get().len());
     }
     Ok(([(CONTENT_TYPE, JSON)], Box::<str>::from(text).into_string()).into_response())
-}
-
-fn refusal(actions: &[JsonAction], unmet: &[UnmetAction]) -> Problem {
-    let (mut reasons, mut documents) = (Vec::new(), Vec::new());
-    for &UnmetAction { index, unmet } in unmet {
-        let Some(JsonAction { at, .. }) = actions.get(usize::from(index)) else { return Problem::senseless() };
-        reasons.push(format!("{at}: {unmet}"));
-        let mut document = Problem::from(unmet).into_members();
-        document["index"] = json!(index);
-        document["at"] = json!(at);
-        documents.push(document);
-    }
-    Problem::new(StatusCode::CONFLICT, "refused", reasons.join("; ")).with(json!({ "unmet": documents }))
 }

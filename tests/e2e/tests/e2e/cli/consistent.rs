@@ -67,6 +67,14 @@ fn names_are_unique_and_stock_stays_above_its_bound() {
     sell("core/orders/1").ok();
     sell("core/orders/2").fails("refused", 5);
     sell("app/orders/2").fails("usage", 2);
+    let refused =
+        dev.place.run_with(&["transaction", "--json"], br#"[{"at": "core/stock/lamp", "add": -1, "least": 0}]"#);
+    let refusal: Value = serde_json::from_str(&refused.out).unwrap();
+    assert_eq!(refused.code, Some(5));
+    assert_eq!(
+        ["at", "code"].map(|name| refusal["unmet"][0][name].as_str().unwrap()),
+        ["core/stock/lamp", "too_little"]
+    );
     let shown = dev.run(&["snapshot", "core/stock/lamp", "core/orders/1", "core/orders/2"]).ok();
     assert_eq!(Vec::from_iter(shown.lines().filter_map(|line| line.rsplit('\t').next())), ["0", "\"lamp\"", "absent"]);
 }
