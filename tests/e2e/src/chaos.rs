@@ -50,10 +50,11 @@ pub const ROUNDS_LEAST: usize = Fault::ALL.len();
 /// Starts a cluster, runs this number of rounds with faults, and checks the responses of all clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
-    let interval = if rounds > ROUNDS_LEAST { BANK_INTERVAL_BUSY } else { BANK_INTERVAL };
-    live_through(seed, servers, interval, async |dice, servers, probes, work| {
+    let (interval, calls_per_round) =
+        if rounds > ROUNDS_LEAST { (1, BANK_CALLS_PER_ROUND) } else { (BANK_INTERVAL, 0) };
+    live_through(seed, servers, interval, async |dice, servers, probes, work, bank| {
         let mut storm = Storm::new(dice.number(), &Fault::ALL, NODES_COUNT);
-        for _ in 0..rounds {
+        for round in 1..=rounds {
             let Round { first, second, lasting } = storm.round();
             for (node, fault) in [first].into_iter().chain(second) {
                 println!("{fault} node{node}, for {lasting} operations");
@@ -62,6 +63,9 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
             work.operations(lasting.into()).await;
             servers.heal().await;
             until_whole(probes, work).await;
+            while bank.successes_count() < round * calls_per_round {
+                work.operations(OPERATIONS_BETWEEN_LOOKS).await;
+            }
         }
     })
     .await
@@ -72,7 +76,7 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
 pub async fn upgrade(seed: u64, from: &Path) -> Report {
     let own = beside("shoal");
     let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
-    live_through(seed, servers, BANK_INTERVAL, async |_, servers, probes, work| {
+    live_through(seed, servers, BANK_INTERVAL, async |_, servers, probes, work, _| {
         for program in [&own, from, &own] {
             for node in 0..UPGRADED_NODES_COUNT {
                 println!("node{node} is replaced by {}", program.display());
@@ -92,7 +96,7 @@ async fn live_through(
     seed: u64,
     mut servers: Servers,
     bank_interval: u64,
-    events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work),
+    events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work, &Bank),
 ) -> Report {
     let mut dice = Dice::new(seed);
     let first = servers.client(Client::builder()).await;
@@ -112,12 +116,12 @@ async fn live_through(
         workers.push(Worker::new(format!("client{number}"), client, dice.number(), &work).await);
     }
     let probes = join_all((0..servers.count()).map(|node| servers.client_of(node))).await;
+    let bank = Bank::new();
     let happen = async {
-        events(&mut dice, &mut servers, &probes, &work).await;
+        events(&mut dice, &mut servers, &probes, &work, &bank).await;
         work.end();
     };
     let shared = SharedCalls::new();
-    let bank = Bank::new();
     let transfer =
         callers.clone().into_iter().map(|(client, seed)| bank.call_randomly(client, !seed, &work, bank_interval));
     let call = callers.into_iter().map(|(client, seed)| shared.call_randomly(client, seed, &work));
@@ -187,9 +191,10 @@ const UPGRADED_NODES_COUNT: usize = 3;
 const WORKERS_COUNT: usize = 6;
 /// Number of clients that write conditionally.
 const CALLERS_COUNT: usize = 4;
-/// Operations of the workers between two transactions of such a client. Transactions are costly, so only long tests make many.
+/// Operations of the workers between two transactions of such a client in a short test. Transactions are costly.
 const BANK_INTERVAL: u64 = 50;
-const BANK_INTERVAL_BUSY: u64 = 3;
+/// A test of more than `ROUNDS_LEAST` rounds waits for this many successful calls of the bank per round, on average.
+const BANK_CALLS_PER_ROUND: usize = 70;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
 const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
 const SPEC: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };

@@ -100,6 +100,11 @@ impl Bank {
         findings
     }
 
+    /// Returns the number of calls that have succeeded so far. The history has all of them.
+    pub(super) fn successes_count(&self) -> usize {
+        self.calls.borrow().iter().filter(|call| call.error.is_none()).count()
+    }
+
     /// Returns the kind of each call.
     pub(super) fn kinds(&self) -> Vec<&'static str> {
         self.calls.borrow().iter().map(|call| call.kind).collect()
