@@ -345,25 +345,26 @@ fn io_threads<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (WalThread<
     (wal, rows.resting(rest(Arc::clone(inboxes))), reads)
 }
 
-/// Creates the function that a flush calls between two chunks. While memory is plentiful, it pauses twice as long as
-/// writing the chunk took. Otherwise the pause is at most as long as that, and the shorter the fuller the memtables are. If no other
-/// work was submitted, or if the flush is urgent, there is none.
+/// Creates the function that a flush calls between two chunks. An urgent flush does not pause.
 fn rest(inboxes: Arc<Inboxes>) -> Rest {
     let mut since = Instant::now();
     let mut foreground_count = 0;
     Box::new(move |chunk| {
         let before = std::mem::replace(&mut foreground_count, inboxes.foreground_count.load(Ordering::Relaxed));
-        if before == foreground_count {
-            since = Instant::now();
-            return;
-        }
         // The duration of a flush's first chunk is unknown, so there is no pause after it.
-        let took = if chunk.is_first || chunk.is_urgent { Duration::ZERO } else { since.elapsed() };
-        let pressure = f32::from_bits(inboxes.pressure.load(Ordering::Relaxed));
-        let factor = if pressure > 0.0 { (1.0 - pressure).max(0.0) } else { 2.0 };
-        inboxes.rows.is_stopped_within(took.mul_f32(factor));
+        if !chunk.is_first && !chunk.is_urgent {
+            let pressure = f32::from_bits(inboxes.pressure.load(Ordering::Relaxed));
+            inboxes.rows.is_stopped_within(pause_after(since.elapsed(), pressure, foreground_count - before));
+        }
         since = Instant::now();
     })
+}
+
+/// Returns the pause after a chunk. While memory is plentiful, it is twice as long as the chunk `took`. Otherwise it is at most
+/// as long as that, and the shorter the fuller the memtables are. The other work since the last chunk limits it.
+fn pause_after(took: Duration, pressure: f32, foreground_count: u64) -> Duration {
+    let factor = if pressure > 0.0 { (1.0 - pressure).max(0.0) } else { 2.0 };
+    took.mul_f32(factor).min(PAUSE_PER_SUBMIT * u32::try_from(foreground_count).unwrap_or(u32::MAX))
 }
 
 /// Locks a mutex, also after a panic: no code leaves the values half changed.
@@ -379,6 +380,9 @@ fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
 const READERS_MAX: usize = 32;
 /// Page cache for each read that may run at once, as a measure of the store's memory: the size of the largest object.
 const CACHE_BYTES_PER_READ: usize = 4 << 20;
+/// Longest pause of a flush for each submission of other work, of which even an idle node has some. Guess: a slow sync, so a
+/// single client that writes without a break still gets whole pauses.
+const PAUSE_PER_SUBMIT: Duration = Duration::from_millis(10);
 const REOPEN_WAIT_MIN: Duration = Duration::from_secs(1);
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
 /// After this time without work, the WAL thread completes the last group of the WAL and checks the free disk
@@ -391,6 +395,13 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flush_pauses_in_proportion_to_other_work() {
+        let pause_ms = |pressure, count| pause_after(Duration::from_secs(1), pressure, count).as_millis();
+        assert_eq!([0, 1, 100, 10_000].map(|count| pause_ms(0.0, count)), [0, 10, 1_000, 2_000]);
+        assert_eq!([0.5, 1.5].map(|pressure| pause_ms(pressure, 10_000)), [500, 0]);
+    }
 
     #[test]
     fn background_reads_do_not_use_the_readers_of_clients() {
