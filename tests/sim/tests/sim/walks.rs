@@ -350,6 +350,18 @@ fn a_row_enters_a_wiped_region_once() {
 }
 
 #[test]
+fn a_gateway_that_times_out_is_not_given_up_at_once() {
+    let mut replicas = after_split(2, &[9, 0]);
+    replicas.loss_percent = 100;
+    let behind_counts = [85, 600].map(|seconds| {
+        let until = replicas.after(Duration::from_secs(seconds));
+        while replicas.step(until) {}
+        replicas.sides[3].repair.behind().len()
+    });
+    assert_eq!(behind_counts, [1, 0]);
+}
+
+#[test]
 fn a_region_does_not_wait_for_a_gateway_that_cannot_serve() {
     let mut replicas = after_split(2, &[9, 0]);
     replicas.sides[2].conduct.is_catching_up = true;

@@ -81,6 +81,11 @@ impl Yielding {
         }
     }
 
+    /// Gives the next cut of `node` more time, because it may have taken writes that this node has not.
+    pub(crate) fn expect_slow_flush(&mut self, node: NodeId) {
+        self.flush_waits.insert(node, CALL_MAX);
+    }
+
     /// Returns how long to wait for a response of `node`. A client can make flushes slow, and each new request waits
     /// for a new one.
     pub(crate) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
@@ -246,6 +251,8 @@ mod tests {
             patience.as_secs()
         };
         assert_eq!([100, 100, 100, 1, 1].map(send), [15, 60, 240, 400, 15]);
+        yielding.expect_slow_flush(PEER);
+        assert_eq!(yielding.patience(PEER, &purpose(Tag::Roots)).as_secs(), 60);
         yielding.memtables_bytes = 100 << 20;
         assert_eq!(yielding.patience(PEER, &purpose(Tag::Roots)).as_secs(), 115);
     }

@@ -12,7 +12,7 @@ use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
 
 use crate::repair::Repair;
-use crate::repair::anti_entropy::step::PartitionVerdict;
+use crate::repair::anti_entropy::step::{PartitionVerdict, WalkFailure};
 
 #[derive(Debug, Default)]
 pub(super) struct GatewayFetch {
@@ -33,6 +33,7 @@ impl Repair {
     /// Notes that a peer can be reached again, and perhaps its region with it.
     pub(in crate::repair) fn fetch_after_return(&mut self, peer: NodeId) {
         let Some(region) = self.regions.map.far.get(&peer).cloned() else { return };
+        self.yielding.expect_slow_flush(peer);
         for partition in self.regions.map.holders.keys().copied().collect::<Vec<_>>() {
             let holders = self.regions.map.holders_in(partition, &region);
             let is_source = |node| self.regions.fetches.get(&partition).is_some_and(|one| one.sources.contains(&node));
@@ -66,11 +67,15 @@ impl Repair {
         let (gateway, far) = (self.gateway(partition), &self.regions.map.far);
         let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
         let is_late_enough = self.schedule.began_at(peer) >= fetch.since + GRACE;
-        if peer == gateway && !was_behind && is_late_enough && *verdict != PartitionVerdict::BackedOff {
+        let may_retry = self.now < fetch.since + RETRIES_FOR;
+        // A gateway is slow while it fetches. Without it, far peers would send their rows one by one.
+        let is_busy = *verdict == PartitionVerdict::BackedOff
+            || may_retry && matches!(verdict, PartitionVerdict::Failed(WalkFailure::NoResponse(_)));
+        if peer == gateway && !was_behind && is_late_enough && !is_busy {
             fetch.sources.clear();
         } else if verdict.is_pulled() {
             fetch.sources.retain(|node| far.get(node) != far.get(&peer));
-        } else if !matches!(verdict, PartitionVerdict::Failed(_)) || self.now >= fetch.since + RETRIES_FOR {
+        } else if !matches!(verdict, PartitionVerdict::Failed(_)) || !may_retry {
             fetch.sources.remove(&peer);
         }
         self.review_fetch(partition);
@@ -111,7 +116,8 @@ impl Repair {
 
 /// Guess: within this time the gateway has noticed the same return or layout as its neighbor.
 const GRACE: Duration = Duration::from_secs(5);
-/// For this long a source that fails is tried again. It refuses for up to a minute while it delivers pending handoffs.
+/// For this long a source that fails, or a gateway that times out, is tried again. A source refuses for up to a minute while
+/// it delivers pending handoffs.
 const RETRIES_FOR: Duration = Duration::from_secs(90);
 /// Longest time between two walks with a gateway that is behind.
 const POLL_MAX: Duration = Duration::from_secs(30);
