@@ -95,7 +95,7 @@ impl Repair {
             }
         } else if !fetch.waiting.is_empty() {
             // Each walk needs a cut, so they become rarer during a long transfer.
-            self.schedule.plan_by(now + (now.since(fetch.since) / 8).clamp(GRACE, POLL_MAX), gateway, partition);
+            self.schedule.plan_by(now + (now.since(fetch.since) / 32).clamp(GRACE, POLL_MAX), gateway, partition);
         }
 
         self.states.fetching.remove(&partition);

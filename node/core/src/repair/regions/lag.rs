@@ -71,7 +71,7 @@ impl Repair {
             if is_new {
                 self.schedule.hurry(self.now, peer, [partition]);
             } else if !self.exchanges.contains_key(&peer) {
-                self.schedule.plan_by(self.now + RETRY, peer, partition);
+                self.schedule.plan_by(self.now + SYNC_RETRY, peer, partition);
             }
         }
     }
@@ -154,5 +154,7 @@ impl Repair {
 const BACKLOG_WITHIN: Duration = Duration::from_secs(5);
 /// Most syncs that are remembered. An older one begins again.
 const SYNCS_MAX: usize = 64;
-/// Delay of the next walk for a backlog or a sync, after one that has proved nothing. Guess: cuts stay cheap.
+/// Delay of the next walk for a backlog, after one that has proved nothing. Guess: cuts stay cheap.
 const RETRY: Duration = Duration::from_secs(10);
+/// The same for a sync, for which an operator waits.
+const SYNC_RETRY: Duration = Duration::from_secs(3);
