@@ -4,6 +4,7 @@
 //! because clients choose keys and request ids, and must not be able to choose colliding ones.
 #![expect(clippy::disallowed_types, reason = "no function of `Table` depends on the order of its map")]
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
@@ -65,14 +66,14 @@ impl<K: Hash + Ord, V> Table<K, V> {
     /// Returns the selected entries in the order of their keys.
     pub fn select(&self, is_selected: impl Fn(&K, &V) -> bool) -> Vec<(&K, &V)> {
         let mut entries: Vec<_> = self.0.iter().filter(|(key, value)| is_selected(key, value)).collect();
-        entries.sort_unstable_by(|a, b| a.0.cmp(b.0));
+        entries.sort_unstable_by(by_key);
         entries
     }
 
     /// Removes the selected entries, and returns them in the order of their keys.
     pub fn extract(&mut self, is_selected: impl Fn(&K, &V) -> bool) -> Vec<(K, V)> {
         let mut entries: Vec<_> = self.0.extract_if(|key, value| is_selected(key, value)).collect();
-        entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        entries.sort_unstable_by(by_key);
         self.give_back();
         entries
     }
@@ -109,6 +110,11 @@ impl<K: Hash + Eq, V: PartialEq> PartialEq for Table<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
+}
+
+/// A closure in its place would compile the sort again for each caller of `select` and `extract`.
+fn by_key<K: Ord, V>(a: &(K, V), b: &(K, V)) -> Ordering {
+    a.0.cmp(&b.0)
 }
 
 /// A table with capacity for up to this many entries never shrinks. Guess: the requests in flight at a busy node.

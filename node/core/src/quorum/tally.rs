@@ -42,8 +42,9 @@ struct Choice {
 }
 
 impl Choice {
-    /// Returns the worst of the `needed` quorums in which most replicas satisfy `is_one`.
-    fn deciding(&self, is_one: &impl Fn(&NodeId) -> bool) -> &Quorum {
+    /// Returns the worst of the `needed` quorums in which most replicas satisfy `is_one`. Not generic, because each
+    /// caller would compile its own copy of the sort.
+    fn deciding(&self, is_one: &dyn Fn(&NodeId) -> bool) -> &Quorum {
         let mut quorums: SmallVec<[&Quorum; 4]> = self.quorums.iter().collect();
         quorums.sort_by_key(|quorum| -surplus(quorum, is_one));
         quorums[self.needed - 1]
@@ -51,7 +52,7 @@ impl Choice {
 }
 
 /// Returns how many more replicas satisfy `is_one` than the quorum needs.
-fn surplus(quorum: &Quorum, is_one: &impl Fn(&NodeId) -> bool) -> i16 {
+fn surplus(quorum: &Quorum, is_one: impl Fn(&NodeId) -> bool) -> i16 {
     let (members, needed) = quorum;
     i16::from(saturating_u8(members.iter().filter(|node| is_one(node)).count())) - i16::from(*needed)
 }
@@ -104,7 +105,7 @@ impl Tally {
     }
 
     /// Returns the needed quorum that the replicas which satisfy `is_one` are furthest from.
-    pub(super) fn weakest(&self, is_one: &impl Fn(&NodeId) -> bool) -> Option<&Quorum> {
+    pub(super) fn weakest(&self, is_one: &dyn Fn(&NodeId) -> bool) -> Option<&Quorum> {
         if let ([only], []) = (&self.layouts[..], &self.choices[..]) {
             return Some(only);
         }

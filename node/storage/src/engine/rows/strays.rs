@@ -19,6 +19,7 @@ use super::objects::ReadPairs;
 use super::transaction::Bytes;
 
 type StoredEntry<'a> = (AccessGuard<'a, &'static [u8]>, AccessGuard<'a, &'static [u8]>);
+type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, StoreFailure> + 'a;
 
 /// A pass over the entries of a table, from a bound on.
 #[derive(Clone, Copy)]
@@ -49,6 +50,11 @@ impl<'a> Search<'a> {
         table: &impl ReadPairs,
         mut each: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreFailure>,
     ) -> Result<Option<Vec<u8>>, StoreFailure> {
+        self.run_dyn(table, &mut each)
+    }
+
+    /// Not generic over `each`, so that it is not compiled again for each caller.
+    fn run_dyn(self, table: &impl ReadPairs, each: &mut Visitor<'_>) -> Result<Option<Vec<u8>>, StoreFailure> {
         let cursor = if self.reverse { table.upper_bound(self.start) } else { table.lower_bound(self.start) };
         let mut cursor = cursor.map_err(failed)?;
         let (prev, next) = (cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?);
