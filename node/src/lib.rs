@@ -27,6 +27,7 @@ mod terminal;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
 
 #[doc(hidden)]
 pub use bulk::import::fuzzing::ImportReader;
@@ -203,66 +204,71 @@ fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failu
         return out.bytes(&script);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(dispatch(connect, command, out));
+    let done = runtime.block_on(dispatch(&connect, command, out));
     runtime.block_on(shoal_client::close_all_connections());
     // A blocked read of standard input cannot be cancelled, so the process does not wait for it.
     runtime.shutdown_background();
     done
 }
 
-async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failure> {
+/// The futures are boxed, or the compiler would inline all commands into one function, which is slow to optimize.
+fn dispatch<'a>(
+    connect: &'a Connect,
+    command: Command,
+    out: &'a mut Output,
+) -> LocalBoxFuture<'a, Result<(), Failure>> {
     match command {
-        Command::Server(args) => server::run(args).await,
-        Command::Dev(args) => dev::run(args, &connect, out).await,
-        Command::Keyspace(command) => cluster::keyspace::run(command, &connect, out).await,
-        Command::Quota(command) => cluster::quota::run(command, &connect, out).await,
-        Command::Group(command) => data::group::run(command, &connect, out).await,
-        Command::Get(args) => data::keys::get(args, &connect, out).await,
-        Command::Put(args) => data::keys::put(args, &connect, out).await,
-        Command::Patch(args) => data::patch::run(args, &connect, out).await,
-        Command::Del(args) => data::keys::del(args, &connect, out).await,
-        Command::Scan(args) => data::rows::scan(args, &connect, out).await,
-        Command::Count(args) => data::rows::count(args, &connect, out).await,
-        Command::Find(args) => data::rows::find(args, &connect, out).await,
-        Command::Index(command) => data::index::run(command, &connect, out).await,
-        Command::Ls(args) => data::ls::run(args, &connect, out).await,
-        Command::Clear(args) => data::clear::run(args, &connect, out).await,
-        Command::Watch(args) => data::watch::run(args, &connect, out).await,
-        Command::Add(args) => data::conditional::add(args, &connect, out).await,
-        Command::Next(args) => data::conditional::next(args, &connect, out).await,
-        Command::Transaction(args) => data::transaction::run(args, &connect, out).await,
-        Command::Snapshot(args) => data::transaction::snapshot(args, &connect, out).await,
-        Command::Lock(args) => data::lock::run(args, &connect).await,
-        Command::Refence(args) => data::conditional::refence(args, &connect, out).await,
-        Command::Register(command) => data::typed::register(command, &connect, out).await,
-        Command::Counter(command) => data::typed::counter(command, &connect, out).await,
-        Command::Set(command) => data::typed::set(command, &connect, out).await,
-        Command::Map(command) => data::typed::map(command, &connect, out).await,
-        Command::Flag(command) => data::typed::flag(command, &connect, out).await,
-        Command::Import(args) => bulk::import::run(args, &connect, out).await,
-        Command::Export(args) => bulk::export::run(args, &connect, out).await,
-        Command::Backup(command) => bulk::backup::run(command, &connect, out).await,
-        Command::Restore(args) => bulk::backup::restore(args, &connect, out).await,
-        Command::Repeat => connection::unknown_writes::repeat(&connect, out).await,
-        Command::Status(args) => cluster::status::status(args, &connect, out).await,
-        Command::Members(args) => cluster::members::run(args, &connect, out).await,
-        Command::Cluster(command) => cluster::layout::run(command, &connect, out).await,
-        Command::Region(command) => cluster::region::region(command, &connect, out).await,
-        Command::Area(command) => cluster::region::area(command, &connect, out).await,
-        Command::Drain(args) => cluster::drain::run(args, &connect, out).await,
-        Command::Ring(args) => cluster::locate::ring(args, &connect, out).await,
-        Command::Locate(args) => cluster::locate::locate(args, &connect, out).await,
-        Command::Explain(args) => cluster::explain::run(args, &connect, out).await,
-        Command::Repair(command) => cluster::repair::run(command, &connect, out).await,
-        Command::Policy(command) => cluster::policy::run(command, &connect, out).await,
-        Command::Token(command) => cluster::token::token(command, &connect, out).await,
-        Command::SigningKey(command) => cluster::token::signing_key(command, &connect, out).await,
-        Command::ConnectInfo(args) => cluster::status::connect_info(args, &connect, out).await,
-        Command::Healthcheck(args) => cluster::status::healthcheck(args, &connect, out).await,
-        Command::Bench(args) => bench::run(args, &connect, out).await,
-        Command::Config(command) => connection::config::run(command, out),
-        Command::Store(command) => cluster::store::run(command, out),
-        Command::Completions { .. } => Ok(()),
+        Command::Server(args) => Box::pin(server::run(args)),
+        Command::Dev(args) => Box::pin(dev::run(args, connect, out)),
+        Command::Keyspace(command) => Box::pin(cluster::keyspace::run(command, connect, out)),
+        Command::Quota(command) => Box::pin(cluster::quota::run(command, connect, out)),
+        Command::Group(command) => Box::pin(data::group::run(command, connect, out)),
+        Command::Get(args) => Box::pin(data::keys::get(args, connect, out)),
+        Command::Put(args) => Box::pin(data::keys::put(args, connect, out)),
+        Command::Patch(args) => Box::pin(data::patch::run(args, connect, out)),
+        Command::Del(args) => Box::pin(data::keys::del(args, connect, out)),
+        Command::Scan(args) => Box::pin(data::rows::scan(args, connect, out)),
+        Command::Count(args) => Box::pin(data::rows::count(args, connect, out)),
+        Command::Find(args) => Box::pin(data::rows::find(args, connect, out)),
+        Command::Index(command) => Box::pin(data::index::run(command, connect, out)),
+        Command::Ls(args) => Box::pin(data::ls::run(args, connect, out)),
+        Command::Clear(args) => Box::pin(data::clear::run(args, connect, out)),
+        Command::Watch(args) => Box::pin(data::watch::run(args, connect, out)),
+        Command::Add(args) => Box::pin(data::conditional::add(args, connect, out)),
+        Command::Next(args) => Box::pin(data::conditional::next(args, connect, out)),
+        Command::Transaction(args) => Box::pin(data::transaction::run(args, connect, out)),
+        Command::Snapshot(args) => Box::pin(data::transaction::snapshot(args, connect, out)),
+        Command::Lock(args) => Box::pin(data::lock::run(args, connect)),
+        Command::Refence(args) => Box::pin(data::conditional::refence(args, connect, out)),
+        Command::Register(command) => Box::pin(data::typed::register(command, connect, out)),
+        Command::Counter(command) => Box::pin(data::typed::counter(command, connect, out)),
+        Command::Set(command) => Box::pin(data::typed::set(command, connect, out)),
+        Command::Map(command) => Box::pin(data::typed::map(command, connect, out)),
+        Command::Flag(command) => Box::pin(data::typed::flag(command, connect, out)),
+        Command::Import(args) => Box::pin(bulk::import::run(args, connect, out)),
+        Command::Export(args) => Box::pin(bulk::export::run(args, connect, out)),
+        Command::Backup(command) => Box::pin(bulk::backup::run(command, connect, out)),
+        Command::Restore(args) => Box::pin(bulk::backup::restore(args, connect, out)),
+        Command::Repeat => Box::pin(connection::unknown_writes::repeat(connect, out)),
+        Command::Status(args) => Box::pin(cluster::status::status(args, connect, out)),
+        Command::Members(args) => Box::pin(cluster::members::run(args, connect, out)),
+        Command::Cluster(command) => Box::pin(cluster::layout::run(command, connect, out)),
+        Command::Region(command) => Box::pin(cluster::region::region(command, connect, out)),
+        Command::Area(command) => Box::pin(cluster::region::area(command, connect, out)),
+        Command::Drain(args) => Box::pin(cluster::drain::run(args, connect, out)),
+        Command::Ring(args) => Box::pin(cluster::locate::ring(args, connect, out)),
+        Command::Locate(args) => Box::pin(cluster::locate::locate(args, connect, out)),
+        Command::Explain(args) => Box::pin(cluster::explain::run(args, connect, out)),
+        Command::Repair(command) => Box::pin(cluster::repair::run(command, connect, out)),
+        Command::Policy(command) => Box::pin(cluster::policy::run(command, connect, out)),
+        Command::Token(command) => Box::pin(cluster::token::token(command, connect, out)),
+        Command::SigningKey(command) => Box::pin(cluster::token::signing_key(command, connect, out)),
+        Command::ConnectInfo(args) => Box::pin(cluster::status::connect_info(args, connect, out)),
+        Command::Healthcheck(args) => Box::pin(cluster::status::healthcheck(args, connect, out)),
+        Command::Bench(args) => Box::pin(bench::run(args, connect, out)),
+        Command::Config(command) => Box::pin(async move { connection::config::run(command, out) }),
+        Command::Store(command) => Box::pin(async move { cluster::store::run(command, out) }),
+        Command::Completions { .. } => Box::pin(async move { Ok(()) }),
     }
 }
 
