@@ -5,7 +5,7 @@ use shoal_sim::cluster::crowd::Crowd;
 use shoal_testkit::tier;
 
 fn visitors_count() -> usize {
-    tier::count("visitors", [2_000, 2_000, 5_000])
+    tier::count("visitors", [1_000, 1_000, 5_000])
 }
 
 /// Lets all visitors perform `operations` in turn, and checks the key after that.

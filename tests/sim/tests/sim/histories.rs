@@ -68,14 +68,14 @@ fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Opti
 /// These histories also show that the mix contains every kind of change.
 #[test]
 fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
-    cover(0..1_000, [2, 4, 50], MIX, CHANGES);
+    cover(0..1_000, [1, 4, 50], MIX, CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
 /// until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
-    cover(0..200, [3, 8, 50], Options::default(), FAULTS);
+    cover(0..200, [1, 8, 50], Options::default(), FAULTS);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_worke
 /// The seed chooses the clients.
 #[test]
 fn regions_keep_their_promises_in_histories_which_see_every_fault() {
-    cover(0..300, [4, 4, 60], Options { regions: true, ..Options::default() }, REGIONS);
+    cover(0..300, [1, 4, 60], Options { regions: true, ..Options::default() }, REGIONS);
 }
 
 /// In this history the nodes of a lost region once stayed members, because gossip declared them down after their removal.
@@ -111,7 +111,9 @@ fn removed_nodes_are_forgotten_whenever_they_are_declared_down() {
 /// In these histories a browser moves to a region that lacks one of its patches, and adds to the same counter before a put.
 #[test]
 fn a_put_after_a_failover_halves_no_patch() {
-    play([1614, 1872, 2447, 2474], Options { regions: true, ..Options::default() });
+    let seeds = [1614, 1872, 2447, 2474];
+    let count = tier::count("seeds", [1, 1, seeds.len()]);
+    play(seeds.into_iter().take(count), Options { regions: true, ..Options::default() });
 }
 
 /// All histories of days have browsers, so the lower tiers need no further ones.

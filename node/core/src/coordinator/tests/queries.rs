@@ -294,6 +294,7 @@ fn all_plans_give_the_same_rows() {
         cluster.wild = Some(vec!["00011", "00017"]);
         cluster
     });
+    let mut queries = Vec::new();
     for conditions in [
         r#""a":3"#,
         r#""a":{"in":[1,3]},"b":1"#,
@@ -305,18 +306,16 @@ fn all_plans_give_the_same_rows() {
     ] {
         for order in ["null", r#""a""#, r#""b""#] {
             for more in [r#""limit":1"#, r#""limit":3,"reverse":true"#, r#""from":"00008","to":"00031""#] {
-                let query = find(&format!(r#"{{"where":{{{conditions}}},"order":{order},{more}}}"#));
-                let expected = keys(&clusters[0].pages(query.clone()));
-                for cluster in &mut *clusters {
-                    assert_eq!(keys(&cluster.pages(query.clone())), expected, "{query:?}");
-                    let counts = cluster.pages(Find { count: true, ..query.clone() });
-                    assert_eq!(
-                        counts.iter().map(|page| page.count as usize).sum::<usize>(),
-                        expected.len(),
-                        "{query:?}"
-                    );
-                }
+                queries.push(find(&format!(r#"{{"where":{{{conditions}}},"order":{order},{more}}}"#)));
             }
+        }
+    }
+    for query in shoal_testkit::tier::sample("queries", 12, queries) {
+        let expected = keys(&clusters[0].pages(query.clone()));
+        for cluster in &mut *clusters {
+            assert_eq!(keys(&cluster.pages(query.clone())), expected, "{query:?}");
+            let counts = cluster.pages(Find { count: true, ..query.clone() });
+            assert_eq!(counts.iter().map(|page| page.count as usize).sum::<usize>(), expected.len(), "{query:?}");
         }
     }
 }

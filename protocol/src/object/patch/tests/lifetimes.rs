@@ -1,6 +1,7 @@
 //! Tests of documents and additions with a lifetime.
 
 use shoal_testkit::fields::{Change, History, Json, Mode, Request, Writer, path};
+use shoal_testkit::tier;
 
 use super::*;
 use crate::document::Document;
@@ -98,7 +99,7 @@ fn an_expiry_mark_is_no_content_and_replaces_none() {
 #[test]
 fn additions_with_lifetimes_agree_with_the_model() {
     for (conflict, mode) in [(Conflict::Lww, Mode::Lww), (Conflict::Siblings, Mode::Siblings)] {
-        for number in 0..2 * CHOICES_COUNT.pow(3) {
+        for number in tier::sample("histories", 200, 0..2 * CHOICES_COUNT.pow(3)) {
             compare(conflict, mode, number);
         }
     }

@@ -7,7 +7,7 @@ use super::*;
 
 #[test]
 fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
-    for seed in tier::seeds([10, 40, 150]) {
+    for seed in tier::seeds([4, 40, 150]) {
         for nodes_count in [3, 5] {
             let setup = Setup { nodes_count, expect: nodes_count, seed_node: seed as usize % nodes_count };
             let mut world = World::new(seed, setup);
@@ -23,7 +23,7 @@ fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
 #[test]
 fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
     let (mut rivalries, mut later_rounds) = (0, 0);
-    for seed in tier::seeds([10, 50, 300]) {
+    for seed in tier::seeds([4, 50, 300]) {
         let mut world = World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
         world.add_faults(12);
         world.run_for(RUN);
@@ -50,10 +50,12 @@ fn without_the_rule_all_vote_two_first_layouts_can_be_formed() {
         let ended = std::panic::catch_unwind(run);
         ended.is_err_and(|why| why.downcast_ref::<String>().is_some_and(|why| why.contains("two first layouts")))
     };
-    Rule::break_only(Some(Rule::AllVote));
-    let is_seen = (0..300).any(has_rivals);
-    Rule::break_only(None);
-    assert!(is_seen);
+    tier::coverage(|| {
+        Rule::break_only(Some(Rule::AllVote));
+        let is_seen = (0..300).any(has_rivals);
+        Rule::break_only(None);
+        assert!(is_seen);
+    });
 }
 
 #[test]

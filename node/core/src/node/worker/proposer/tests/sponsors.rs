@@ -170,7 +170,7 @@ fn a_round_counts_for_a_writer_whose_idempotency_key_was_refused() {
 
 #[test]
 fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
-    for reader_after_ms in (0..20_000).step_by(130) {
+    for reader_after_ms in shoal_testkit::tier::sample("delays", 30, (0..20_000).step_by(130)) {
         let mut scene = Scene::new(|outgoing| (outgoing.tenant != WRITER).then(|| granted(Epoch(1))));
         scene.request(WRITER);
         scene.pass(Duration::from_millis(reader_after_ms));
