@@ -9,6 +9,7 @@
 
 mod purge;
 
+use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use super::body::Body;
@@ -19,6 +20,7 @@ use crate::causality::{Context, Dot};
 use crate::codec;
 use crate::conditional::{Ballot, Condition, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Unmet, Version};
 use crate::id::Actor;
+use crate::msgpack::Reader;
 use crate::query::Query;
 use crate::time::{Day, Hlc, WallTime};
 use crate::transaction::{TransactionRecord, WriteIntent};
@@ -39,7 +41,7 @@ pub struct Versioned {
 /// What a key remembers beside its value. It stays when the value is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// The version of the latest write.
+    /// The version of the latest write. It must stay the first field, because `has_same_write` reads no further.
     pub version: Version,
     /// The lease under which the value was written.
     pub lease: Option<LeaseTerms>,
@@ -166,10 +168,12 @@ impl Versioned {
             return Object::default();
         }
 
+        let mut bytes = BytesMut::with_capacity(LEDGER_BYTES_USUAL);
+        codec::encode_to(ledger, &mut bytes);
         let ledger = Value {
             content_type: ContentType::new(if ledger.intent.is_some() { INTENT_LEDGER } else { LEDGER })
                 .expect("the name is short"),
-            bytes: codec::encode(ledger).freeze(),
+            bytes: bytes.freeze(),
             expires_at: Some(WallTime(0)),
         };
         let mut register = DotMap::for_count(2);
@@ -244,7 +248,13 @@ impl Object {
     pub fn has_same_write(&self, other: &Self) -> bool {
         // The dates tell most writes apart, and need no decoding.
         let written_at = |object: &Self| object.body.register.iter().next().map_or(Hlc(0), |(_, entry)| entry.hlc);
-        let version = |object: &Self| Versioned::of(object).map(|state| state.version());
+        let version = |object: &Self| {
+            // The ledger follows the value. Without a value, the key has no version.
+            let (_, ledger) = object.body.register.iter().nth(1)?;
+            let mut reader = Reader::new(&ledger.value.bytes);
+            reader.array().ok()?;
+            reader.uint().ok()
+        };
         written_at(self) == written_at(other) && version(self) == version(other)
     }
 }
@@ -263,6 +273,8 @@ fn dots(ballot: Ballot) -> [Dot; 2] {
 const NEVER: Day = Day(0x7fff);
 const BALLOTS: Actor = Actor::incarnation(0x100).until(NEVER);
 const PROMISES: Actor = Actor::incarnation(0x200).until(NEVER);
+/// The first size of the buffer for a ledger. Guess: a few stored results and a small intent.
+const LEDGER_BYTES_USUAL: usize = 768;
 /// The content type of a ledger. Sweeps leave expired values alone if their type sorts after `~`.
 const LEDGER: &str = "~v";
 /// The same with an intent, so that a store need not decode the ledger of each write.
@@ -292,6 +304,16 @@ mod tests {
             prop_assert_eq!(&merge(&one, &merged.delta_for(&one)), &merged);
             prop_assert_eq!(Standing::of(merged.context()).promised, Epoch(promised).max(Ballot(a.max(b)).epoch()));
             prop_assert_eq!(Object::decode(&merged.encode()), Ok(merged));
+        }
+    }
+
+    #[test]
+    fn writes_of_one_date_differ_by_their_versions() {
+        for a in 10_001..10_006 {
+            for b in 10_001..10_006 {
+                let later = Versioned { ballot: Ballot(20_000), ..state(b) };
+                assert_eq!(state(a).object().has_same_write(&later.object()), state(a).version() == later.version());
+            }
         }
     }
 

@@ -6,7 +6,7 @@
 //! Invariant: the feed shows only the last change of a key, which stands for the earlier ones. So a run is forgotten as soon as
 //! any watch reads from before the change that precedes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use shoal_protocol::id::Lsn;
@@ -16,6 +16,8 @@ use crate::key::RowKey;
 
 #[derive(Debug, Default)]
 pub(crate) struct HiddenChanges {
+    /// The latest changes that are not in `runs` yet, oldest first. A store without watches thus pays for no search.
+    queued: VecDeque<QueuedChange>,
     /// The latest run of each row key.
     runs: BTreeMap<Vec<u8>, HiddenRun>,
     /// No purged row had a later change; `None` if that is not known yet.
@@ -32,6 +34,14 @@ struct HiddenRun {
     last: Lsn,
 }
 
+#[derive(Debug)]
+struct QueuedChange {
+    key: RowKey,
+    previous: Lsn,
+    /// The run that the change begins, unless it continues one.
+    new: HiddenRun,
+}
+
 impl Store {
     /// Lets watches skip the change `lsn`, which was just applied. `previous` is the lsn that the key had before; 0 without a row.
     pub fn hide_from_watches(&mut self, key: &RowKey, previous: Lsn, lsn: Lsn) {
@@ -46,23 +56,34 @@ impl HiddenChanges {
         // A key without a row may have had a delete, which a slow watch has not seen yet.
         let purged_through = *self.purged_through.get_or_insert(Lsn(last.0 - 1));
         let new = HiddenRun { after: if previous == Lsn(0) { purged_through } else { previous }, last };
-        let run = self.runs.entry(key.as_bytes().to_vec()).or_insert(new);
-        *run = if run.last == previous { HiddenRun { last, ..*run } } else { new };
+        if self.queued.len() == KEPT_COUNT_MIN {
+            self.queued.pop_front();
+        }
+        self.queued.push_back(QueuedChange { key: key.clone(), previous, new });
+    }
 
-        self.added_count += 1;
-        if self.added_count == KEPT_COUNT_MIN {
-            self.runs.retain(|_, run| run.last > self.trimmed_at);
-            (self.trimmed_at, self.added_count) = (last, 0);
+    fn update_runs(&mut self) {
+        while let Some(QueuedChange { key, previous, new }) = self.queued.pop_front() {
+            let run = self.runs.entry(key.as_bytes().to_vec()).or_insert(new);
+            *run = if run.last == previous { HiddenRun { last: new.last, ..*run } } else { new };
+
+            self.added_count += 1;
+            if self.added_count == KEPT_COUNT_MIN {
+                self.runs.retain(|_, run| run.last > self.trimmed_at);
+                (self.trimmed_at, self.added_count) = (new.last, 0);
+            }
         }
     }
 
     /// Forgets the run of a key, because an ingested change may lie within it.
     pub(super) fn reveal(&mut self, key: &RowKey) {
+        self.update_runs();
         self.runs.remove(key.as_bytes());
     }
 
     /// Removes the hidden ones from the changes that a watch of `scope` has found after `through`.
     pub(super) fn filter(&mut self, scope: &[u8], through: Lsn, changes: &mut Vec<(RowKey, Lsn)>) {
+        self.update_runs();
         let runs = self.runs.range::<[u8], _>((Bound::Included(scope), Bound::Unbounded));
         let unseen = runs.take_while(|(key, _)| key.starts_with(scope)).filter(|(_, run)| run.after > through);
         for key in unseen.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -72,7 +93,7 @@ impl HiddenChanges {
     }
 }
 
-/// The latest hidden changes that a store remembers, and half of the most. Guess: a tenth of a second at full load.
+/// The latest hidden changes that a store remembers, and a third of the most. Guess: a tenth of a second at full load.
 const KEPT_COUNT_MIN: usize = 1_024;
 
 #[cfg(test)]
@@ -117,11 +138,23 @@ mod tests {
     }
 
     #[test]
+    fn an_ingestion_reveals_a_change_that_is_still_queued() {
+        let hidden = &mut HiddenChanges::default();
+        hidden.add(&key(0), Lsn(5), Lsn(7));
+        hidden.reveal(&key(0));
+        assert!(is_reported(hidden, 5, 7));
+    }
+
+    #[test]
     fn only_the_latest_runs_take_memory() {
         let mut hidden = HiddenChanges::default();
         for number in 1..5_000 {
             hidden.add(&key(number), Lsn(0), Lsn(number));
+            if number < 3_000 {
+                hidden.update_runs();
+            }
         }
+        assert_eq!(hidden.queued.len(), KEPT_COUNT_MIN);
         assert!((KEPT_COUNT_MIN..2 * KEPT_COUNT_MIN).contains(&hidden.runs.len()));
     }
 }
