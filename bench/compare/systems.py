@@ -219,6 +219,34 @@ class Shoal(Peer):
     def ready(self):
         wait_until(lambda: self.servers.run("keyspace", "create", "cache", *self.kind) is not None, self.processes, "Shoal")
         self.credential = self.servers.run("token", "create", "bench", "--grant", "write:cache")[0]["token"]
+        self.monitor = self.servers.run("token", "create", "monitor", "--grant", "read:*")[0]["token"]
+        wait_until(self.has_metrics, self.processes, "Shoal")
+
+    def has_metrics(self):
+        with contextlib.suppress(OSError):
+            self.served("get")
+            return True
+        return False
+
+    def served(self, operation, nodes=range(3)):
+        """Returns the number of successful requests since the start of the nodes. `operation` is a label of their metrics."""
+        name, count = f'shoal_request_duration_seconds_count{{operation="{operation}",outcome="ok"}} ', 0
+        for node in nodes:
+            request = urllib.request.Request(f"http://{self.endpoints[node]}/metrics", headers={"Authorization": f"Bearer {self.monitor}"})
+            with urllib.request.urlopen(request, timeout=START_SECONDS) as response:
+                count += sum(int(line.removeprefix(name)) for line in response.read().decode().splitlines() if line.startswith(name))
+        return count
+
+    @contextlib.contextmanager
+    def loaded(self, *arguments):
+        """Runs a command line of `shoal bench` until the block ends. Yields its process."""
+        with self.servers.begin(*arguments, "--rounds", 1, "--seconds", 600) as load:
+            try:
+                yield load
+                if load.poll() is not None:
+                    fail("shoal bench ended early")
+            finally:
+                load.kill()
 
     def run_once(self, clients, options, number, mix, keys):
         if options.http:
@@ -261,14 +289,10 @@ class Shoal(Peer):
         self.processes[1].wait()
         self.servers.start(1)
         wait_until(lambda: write_all(1), self.processes, "Shoal")
-        arguments = ["--via", self.endpoints[1], "bench", "--mix", "transfer", "--keys", CONTENDED_KEYS, "--seconds", 60]
-        with self.servers.begin(*arguments) as load:
-            time.sleep(5)
-            if load.poll() is not None:
-                fail("shoal bench failed")
+        with self.loaded("--via", self.endpoints[1], "bench", "--mix", "transfer", "--keys", CONTENDED_KEYS) as load:
+            wait_until(lambda: self.served("transaction", [1]) >= 10 * CONTENDED_KEYS, [load], "shoal bench")
             self.processes[1].kill()
             began = time.monotonic()
-            load.kill()
         return time.monotonic() - began if write_all(0) else fail("the keys stay blocked")
 
 
