@@ -1,7 +1,8 @@
 """`bench/compare/run --consistent --cpu`: the goals for the nodes' CPU time, each a ratio of two workloads.
 
-The speed of a shared machine changes by more than the goals allow. So both workloads run at the same time, each on its own
-cluster, and are counted over the same interval. Each round has new clusters, so that the rounds are independent.
+The speed of a shared machine changes by more than the goals allow. So two builds run at the same time, and are counted over
+the same interval. Transactions and puts alternate in short slices instead: beside a second load, transactions get slow enough
+to be hedged, which doubles their cost. Each round has new clusters, so that the rounds are independent.
 """
 
 import collections
@@ -14,33 +15,45 @@ import time
 
 from peers import wait_until
 from servers import cpu_seconds, fail, table
-from systems import Shoal
+from systems import Shoal, served
 
-#: The greatest ratio of the CPU times of two workloads.
-Goal = collections.namedtuple("Goal", "title mixes limit")
-BUILD_GOALS = [Goal("put by version / before", ["replace"] * 2, 1.03), Goal("read / before", ["get"] * 2, 1.03)]
-PAIR_GOAL = Goal("two keys / put by version", ["pair", "replace"], 8)
-#: The label of each workload in the nodes' metrics.
-OPERATIONS = {"replace": "conditional_write", "get": "get", "pair": "transaction"}
+#: The title and the greatest ratio for each workload.
+GOALS = {"replace": ("put by version / before", 1.03), "get": ("read / before", 1.03), "pair": ("two keys / put by version", 8)}
+SLICE_SECONDS = 1
+#: The series that counts the operations of each workload.
+OPERATIONS = {"replace": served("conditional_write"), "get": served("get")}
+RETRIES = 'shoal_conditional_events_total{event="retry"}'
+#: No two clients write one key. So more retries per operation mean that nodes were slow enough for a second proposer to be asked.
+RETRIES_MAX = 0.01
+#: The nodes' CPU time and their restarted Paxos rounds, per successful operation.
+Cost = collections.namedtuple("Cost", "cpu_us retries")
 #: Student's t for a two-sided confidence of 95 %, from two rounds on.
 STUDENT = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26]
 
 
 def compare_cpu(binary, options):
     """Measures and prints the goals. Those for single keys need `options.before`."""
-    series = [(options.before, BUILD_GOALS)] * bool(options.before) + [(binary, [PAIR_GOAL])]
     ratios = collections.defaultdict(list)
     for round_index in range(options.rounds):
-        for other, goals in series:
-            with clusters([binary, other], options) as systems:
-                for goal in goals:
-                    own, base = measure(systems, goal.mixes, options)
-                    ratios[goal.title, goal.limit].append(own / base)
-                    print(f"round {round_index + 1} {goal.title}: {own:.1f} us / {base:.1f} us = {own / base:.3f}", flush=True)
+        for mix, (own, base) in one_round(binary, options):
+            ratio, retries = own.cpu_us / base.cpu_us, max(own.retries, base.retries)
+            ratios[GOALS[mix]].append(ratio)
+            warning = f" (the machine is too busy: {retries:.2f} retries per operation)" * (retries > RETRIES_MAX)
+            print(f"round {round_index + 1} {GOALS[mix][0]}: {own.cpu_us:.1f} us / {base.cpu_us:.1f} us = {ratio:.3f}{warning}", flush=True)
 
     print(f"\n{options.rounds} rounds of {options.seconds} s, {options.clients[0]} clients, {options.keys} keys, {options.value_bytes} B values")
     lines = [[title, *summary(values, limit)] for (title, limit), values in ratios.items()]
     table(["NODES' CPU", "MEAN", "95 % CONFIDENCE", "ROUNDS", "GOAL", ""], lines)
+
+
+def one_round(binary, options):
+    """Yields each workload with its `Cost` and that of its reference."""
+    if options.before:
+        with clusters([binary, options.before], options) as systems:
+            for mix in OPERATIONS:
+                yield mix, simultaneous(systems, mix, options)
+    with clusters([binary], options) as [system]:
+        yield "pair", alternating(system, options)
 
 
 @contextlib.contextmanager
@@ -55,26 +68,44 @@ def clusters(binaries, options):
         yield systems
 
 
-def measure(systems, mixes, options):
-    """Runs one workload on each system. Returns the nodes' CPU time per successful operation of each, in microseconds."""
+def bench(mix, options):
+    return ["bench", "--mix", mix, "--clients", options.clients[0], "--keys", options.keys, "--value-bytes", options.value_bytes]
 
-    def usage(system, mix):
-        return system.served(OPERATIONS[mix]), sum(map(cpu_seconds, system.servers.pids()))
 
-    def has_begun(system, mix):
+def alternating(system, options):
+    """Returns the `Cost` of `pair` and of `replace`. Both have the retries of the whole run."""
+    arguments = ["--seconds", SLICE_SECONDS, "--rounds", max(1, round(options.seconds / SLICE_SECONDS))]
+    arguments += [word for pid in system.servers.pids() for word in ("--pid", pid)]
+    phases = system.servers.run(*bench("pair,replace", options), *arguments)
+    if not phases or any(phase["errors"] for phase in phases):
+        fail("shoal bench failed")
+    retries = system.metrics()[RETRIES] / sum(phase["count"] for phase in phases)
+    return [Cost(phase["nodes_cpu_us_per_op"], retries) for phase in phases]
+
+
+def simultaneous(systems, mix, options):
+    """Runs a workload on all systems. Returns the `Cost` of each."""
+
+    def usage(system):
+        metrics = system.metrics()
+        return metrics[OPERATIONS[mix]], sum(map(cpu_seconds, system.servers.pids())), metrics[RETRIES]
+
+    def cost(before, after):
+        count, seconds, retries = (end - start for start, end in zip(before, after))
+        return Cost(seconds * 1e6 / count, retries / count) if count else fail("no operation succeeded")
+
+    def has_begun(system):
         # The writes that fill the keys have the label of `replace`.
-        return system.served(OPERATIONS[mix]) > options.keys * (mix == "replace") + options.clients[0]
+        return system.metrics()[OPERATIONS[mix]] > options.keys * (mix == "replace") + options.clients[0]
 
     with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor() as pool:
-        arguments = ["bench", "--clients", options.clients[0], "--keys", options.keys, "--value-bytes", options.value_bytes]
-        loads = []
-        for system, mix in zip(systems, mixes):
-            loads.append(stack.enter_context(system.loaded(*arguments, "--mix", mix, *["--filled"] * (mix == "get"))))
-        wait_until(lambda: all(map(has_begun, systems, mixes)), loads, "shoal bench")
-        before = list(pool.map(usage, systems, mixes))
+        arguments = bench(mix, options) + ["--filled"] * (mix == "get")
+        loads = [stack.enter_context(system.loaded(*arguments)) for system in systems]
+        wait_until(lambda: all(map(has_begun, systems)), loads, "shoal bench")
+        before = list(pool.map(usage, systems))
         time.sleep(options.seconds)
-        after = list(pool.map(usage, systems, mixes))
-    return [(b[1] - a[1]) * 1e6 / (b[0] - a[0] or fail("no operation succeeded")) for a, b in zip(before, after)]
+        after = list(pool.map(usage, systems))
+    return list(map(cost, before, after))
 
 
 def summary(ratios, limit):

@@ -1,5 +1,6 @@
 """The systems that `run` compares. Each starts three servers, and runs workloads on them."""
 
+import collections
 import contextlib
 import json
 import pathlib
@@ -224,18 +225,19 @@ class Shoal(Peer):
 
     def has_metrics(self):
         with contextlib.suppress(OSError):
-            self.served("get")
+            self.metrics()
             return True
         return False
 
-    def served(self, operation, nodes=range(3)):
-        """Returns the number of successful requests since the start of the nodes. `operation` is a label of their metrics."""
-        name, count = f'shoal_request_duration_seconds_count{{operation="{operation}",outcome="ok"}} ', 0
+    def metrics(self, nodes=range(3)):
+        """Returns the sum of each series over the nodes; 0 for one that they lack."""
+        sums = collections.Counter()
         for node in nodes:
             request = urllib.request.Request(f"http://{self.endpoints[node]}/metrics", headers={"Authorization": f"Bearer {self.monitor}"})
             with urllib.request.urlopen(request, timeout=START_SECONDS) as response:
-                count += sum(int(line.removeprefix(name)) for line in response.read().decode().splitlines() if line.startswith(name))
-        return count
+                series = (line.rsplit(" ", 1) for line in response.read().decode().splitlines() if line.startswith("shoal_"))
+                sums.update({name: float(value) for name, value in series})
+        return sums
 
     @contextlib.contextmanager
     def loaded(self, *arguments):
@@ -290,10 +292,15 @@ class Shoal(Peer):
         self.servers.start(1)
         wait_until(lambda: write_all(1), self.processes, "Shoal")
         with self.loaded("--via", self.endpoints[1], "bench", "--mix", "transfer", "--keys", CONTENDED_KEYS) as load:
-            wait_until(lambda: self.served("transaction", [1]) >= 10 * CONTENDED_KEYS, [load], "shoal bench")
+            wait_until(lambda: self.metrics([1])[served("transaction")] >= 10 * CONTENDED_KEYS, [load], "shoal bench")
             self.processes[1].kill()
             began = time.monotonic()
         return time.monotonic() - began if write_all(0) else fail("the keys stay blocked")
+
+
+def served(operation):
+    """Returns the name of the series that counts a node's successful requests."""
+    return f'shoal_request_duration_seconds_count{{operation="{operation}",outcome="ok"}}'
 
 
 def memory_bytes(pids):
