@@ -102,7 +102,7 @@ async fn a_region_that_may_lack_a_forgotten_write_is_read_at_each_or_is_stale_on
         }
         for (level, code) in [(Some(Level::Each), is_cut_off.then_some("stale")), (None, None)] {
             let error = counter(&client).await.read().await.err();
-            assert_eq!(error.as_ref().map(crate::Error::code), code);
+            assert_eq!(error.as_ref().map(Error::code), code);
             let Some((node, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
             assert_eq!((node.as_str(), get.level), ("a", level));
         }
