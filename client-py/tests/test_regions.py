@@ -14,7 +14,7 @@ from shoal_client._calls import Sleep, Start, Step
 
 class Regions(unittest.TestCase):
     def connect(self, urls: str = "http://us1,http://eu1,http://eu2", **options: Any) -> Client:
-        self.now = 1.0
+        self.now, self.balanced = 1.0, "eu"
         self.down: set[str] = set()
         self.delays: dict[str, float] = {}
         self.unavailable: set[str] = set()
@@ -36,7 +36,7 @@ class Regions(unittest.TestCase):
         return client
 
     def respond(self, request: httpx.Request) -> httpx.Response:
-        region = request.url.host[:2]
+        region = self.balanced if request.url.host == "balancer" else request.url.host[:2]
         self.now += 0.08 if region == "us" else 0.001
         seconds, limit = self.delays.get(region, 0), request.extensions["timeout"]["read"]
         self.now += min(seconds, limit)
@@ -133,6 +133,16 @@ class Regions(unittest.TestCase):
                 client.get("app/a")
             self.now += 600
             client.find_page("app")
+
+    def test_the_move_of_a_load_balancer_fails_only_the_first_read(self) -> None:
+        client = self.connect("http://balancer")
+        client.put("app/a", 1)
+        self.now, self.balanced, self.unavailable = self.now + 600, "us", {"eu"}
+        with self.assertRaisesRegex(ShoalError, "stale"):
+            client.get("app/a")
+        client.put("app/b", 1)
+        self.now += 600
+        client.get("app/b")
 
     def test_a_silent_region_leaves_time_for_a_far_one(self) -> None:
         client = self.connect("http://us1,http://eu1,http://eu2,http://eu3", timeout=2)

@@ -318,6 +318,7 @@ class Cluster:
         except ShoalError as refusal:
             raise (UnknownOutcome(str(refusal)) if may_be_stored else refusal) from None
         error = ShoalError("timeout", "no response before the deadline")
+        may_read_again = request.repeat == "reads" and bool(request.address)
         while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
                 release()
@@ -330,7 +331,7 @@ class Cluster:
                 break
             part = ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout)
             seconds = min(seconds, max(part, TRANSACTION_SECONDS) if request.path == "transaction" else part)
-            failure, doubted = None, self.doubted(request, node)
+            failure, region, doubted = None, self.regions.serving(node), self.doubted(request, node)
             if request.repeat == "counts_again":
                 failure = yield from self.probe(request, node, seconds)
                 seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
@@ -341,6 +342,10 @@ class Cluster:
             result = failure or (yield from attempt(request, node, seconds, read))
             release()
             if not isinstance(result, Failure):
+                if may_read_again and region not in ("", self.regions.serving(node)):
+                    # A load balancer has moved to a region that may lack the client's writes.
+                    may_read_again = False
+                    continue
                 self.regions.served(node, failed)
                 return result
 
@@ -376,7 +381,7 @@ class Cluster:
         """Returns the keyspaces of a read that have forgotten writes which the region of a node may lack."""
         if not self.regions.are_named or request.repeat != "reads" or request.is_for_write or request.parameters.get("level") == "each":
             return set()
-        doubted = self.regions.doubted_in(self.regions.of(node))
+        doubted = self.regions.doubted_in(self.regions.serving(node))
         addresses = [item["at"] for item in decode_json(request.body)] if doubted and request.path == "batch" else [request.address]
         return doubted & {address.split("/")[0] for address in addresses}
 
@@ -392,7 +397,7 @@ class Cluster:
         if not isinstance(result, Failure):
             self.regions.confirm(keyspaces)
         elif result.error.code in TOO_HIGH:
-            self.regions.waive(keyspaces, self.regions.of(node))
+            self.regions.waive(keyspaces, self.regions.serving(node))
             return Failure(ShoalError("stale", STALE))
         return result
 
@@ -401,7 +406,7 @@ class Cluster:
 
         Those that cannot be fetched fail it once, or the last writes to a lost region would stop all queries.
         """
-        region = self.regions.of(node)
+        region = self.regions.serving(node)
         missing, stale = self.regions.missing_in(region, scan.address, bool(scan.parameters.get("below"))), []
         while missing:
             if (seconds := min(seconds, deadline - time.monotonic())) <= 0:
@@ -432,6 +437,7 @@ class Cluster:
         response = yield Send(self.prepare(request, node, seconds))
         if isinstance(response, httpx.Response) and "Shoal-Region" in response.headers:
             self.regions.are_named = True
+            self.regions.responded[node] = response.headers["Shoal-Region"]
         if isinstance(response, httpx.Response) and response.is_success and request.is_without_result:
             return read({}) if response.status_code == 204 else Failure.foreign(response)
         if failure := Failure.of(response):

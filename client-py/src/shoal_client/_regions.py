@@ -50,6 +50,8 @@ class Regions:
         self.are_named = True if preferred else None
         #: By node: its region and its round trip in seconds.
         self.measured: dict[int, tuple[str, float]] = {}
+        #: By node: the region of its latest response.
+        self.responded: dict[int, str] = {}
         self.ranking: dict[str, None] = {preferred: None} if preferred else {}
         self.left_until: dict[str, float] = {}
         self.written: OrderedDict[str, OwnWrite] = OrderedDict()
@@ -62,6 +64,10 @@ class Regions:
     def of(self, node: int) -> str:
         """Returns the region of a node; empty if it is unknown."""
         return self.measured.get(node, ("", 0))[0]
+
+    def serving(self, node: int) -> str:
+        """Returns the region that serves a node's URL now. A load balancer can change it."""
+        return self.responded.get(node) or self.of(node)
 
     def reaches(self, area: Sequence[str]) -> bool:
         """Returns whether a node in one of these regions has responded."""

@@ -28,6 +28,8 @@ export class ServerRoutes {
   #order;
   // By node: its `region`, and its round trip in `ms`.
   #measured = new Map();
+  // By node: the region of its latest response.
+  #responded = new Map();
   #ranking;
   #leftUntil = new Map();
   #checkAt = 0;
@@ -45,13 +47,16 @@ export class ServerRoutes {
   }
 
   regionOf = (node) => this.#measured.get(node)?.region;
+  // Returns the region that serves a URL now. A load balancer can change it.
+  serving = (node) => this.#responded.get(node) ?? this.regionOf(node);
 
   async locate({ keyspaces = [], isUrgent }, call) {
     if (!isUrgent) await this.#learn(keyspaces, call);
     return { count: this.urls.length, choose: (failed) => this.#choose(keyspaces, failed) };
   }
 
-  heard(headers) {
+  heard(node, headers) {
+    this.#responded.set(node, headers.get('shoal-region'));
     this.#areNamed ||= headers.has('shoal-region');
   }
 

@@ -158,7 +158,7 @@ export class Transport {
       const attempt = () => {
         const node = route.choose([...skipped, ...failed]);
         const send = (one) => this.#attempt(one, node, call, state);
-        const sent = request.guard?.(request, this.routes.regionOf?.(node) ?? node, send) ?? send(request);
+        const sent = request.guard ? this.#guarded(request, node, send) : send(request);
         return sent.then((result) => ({ node, result }), (error) => ({ node, error }));
       };
       const { node, result, error } = await (request.isUrgent ? attempt() : this.turns.take('requests', call, attempt, REQUESTS_MAX));
@@ -173,6 +173,14 @@ export class Transport {
       if (ms > 0) await sleep(ms, call.signal);
       if (call.leftMs <= 0) throw error;
     }
+  }
+
+  // Reads again if a load balancer has moved to another region, which may lack the client's writes.
+  async #guarded(request, node, send) {
+    const expected = this.routes.serving(node);
+    const result = await request.guard(request, expected ?? node, send);
+    const region = this.routes.serving(node);
+    return expected && region !== expected ? request.guard(request, region, send) : result;
   }
 
   async #attempt(request, node, call, state) {
@@ -192,7 +200,7 @@ export class Transport {
     call.signal?.throwIfAborted();
     try {
       const { response, text } = await this.exchange(url, { method, headers, body }, call, ms);
-      return readResponse(url, response, text, { ...request, read: (...all) => (this.routes.heard?.(response.headers), read(...all)) });
+      return readResponse(url, response, text, { ...request, read: (...all) => (this.routes.heard?.(node, response.headers), read(...all)) });
     } catch (error) {
       const isRefused = error !== call.signal?.reason && (error.isUnsent || (error.problem?.code && error.code !== 'unknown'));
       if (repeat && ms > 0 && !isRefused) state.mayBeStored = true;

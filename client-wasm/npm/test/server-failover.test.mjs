@@ -20,7 +20,7 @@ function start(t, settings, options) {
     const path = pathname.replace('/v1', '').split('/')[1];
     if (/data|query|batch|transaction/.test(path)) world.sent.push({ host, path, level, ...request });
     const body = (await world[host]?.(path, level)) ?? usual[path] ?? { key: 'b', acks: 2, fallbacks: 0, rows: [], complete: true };
-    const headers = new Headers({ 'shoal-region': host.slice(0, 2), 'shoal-context': 'written' });
+    const headers = new Headers({ 'shoal-region': world.balanced ?? host.slice(0, 2), 'shoal-context': 'written' });
     return body instanceof Response ? body : { ok: !body.code, headers, text: () => JSON.stringify(body) };
   };
   world.shoal = new Client('http://eu1,http://eu2,http://us1', { fetch, ...options });
@@ -81,6 +81,17 @@ test('a forgotten write in a lost region fails one read, and no put', async (t) 
   await assert.rejects(world.shoal.get('k/a/old'), { code: 'stale' });
   world.pass(600_000);
   await world.shoal.findPage('k/a');
+});
+
+test('the move of a load balancer fails only the first read', async (t) => {
+  const world = start(t);
+  await world.shoal.put('k/a/old', 1);
+  world.pass(600_000);
+  Object.assign(world, { balanced: 'us', eu1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined) });
+  await assert.rejects(world.shoal.get('k/a/old'), { code: 'stale' });
+  await world.shoal.put('k/a/new', 1);
+  world.pass(600_000);
+  await world.shoal.get('k/a/new');
 });
 
 for (const [name, ...given] of [['of a confined keyspace', { confined: true, regions: ['us'] }], ['without failover', {}, { region: 'us', failover: false }]]) {
