@@ -7,6 +7,18 @@ use shoal_protocol::region::Area;
 use super::*;
 
 impl Rig {
+    /// Returns a connected tab with the records that the commits have left.
+    fn reloaded(&self) -> Self {
+        let mut records: Vec<StoredRecord> = Vec::new();
+        for record in self.commits.concat() {
+            records.retain(|old| (old.table, &old.key) != (record.table, &record.key));
+            records.extend(record.value.is_some().then_some(record));
+        }
+        let mut next = Self { tab: Tab::load(records, None, 1, &mut Vec::new()).unwrap(), ..Self::new() };
+        next.connect();
+        next
+    }
+
     /// Writes a key, and acknowledges that before the open request of the subscription. Returns the delta.
     fn write_acked(&mut self, id: WriteId, key: &'static str, operation: Operation) -> Object {
         let write = LocalWrite { id, place: place(key), operation, basis: Basis::Now, level: None };
@@ -95,9 +107,7 @@ fn an_own_write_stays_visible_in_a_region_that_lacks_it() {
     assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some()));
 
     // The contexts of writes do not survive a reload.
-    let tab = Tab::load(rig.commits.concat(), None, 1, &mut Vec::new()).unwrap();
-    let mut next = Rig { tab, ..Rig::new() };
-    next.connect();
+    let mut next = rig.reloaded();
     next.changes(vec![], None);
     next.list(vec![row("a", 1)]);
     next.show(&Object::default());
@@ -112,9 +122,7 @@ fn a_narrower_range_drops_rows_and_keeps_its_cursor_across_a_reload() {
     rig.changes(vec![row("a", 4)], Some("late"));
     rig.changes(vec![], Some("filtered"));
 
-    let tab = Tab::load(rig.commits.concat(), None, 1, &mut Vec::new()).unwrap();
-    let mut next = Rig { tab, ..Rig::new() };
-    next.connect();
+    let next = rig.reloaded();
     for rig in [rig, next] {
         assert_eq!(["a", "b", "c", "d"].map(|key| rig.view(key)), [None, shown(2), Some(View::Absent), None]);
         let [(_, Data(DataRequest::Watch(watch)))] = &rig.in_flight[..] else { panic!("{:?}", rig.in_flight) };
