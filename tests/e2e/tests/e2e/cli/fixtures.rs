@@ -15,10 +15,11 @@ use super::program::{Dev, Place, Ports};
 #[test]
 fn the_backups_of_earlier_programs_are_restored() {
     for version in VERSIONS.into_iter().filter(|version| *version != REFUSED) {
-        let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/{version}/backup"));
+        let dev = Dev::start_with(&["--nodes", "1", "--regions", "eu"], Place::new(), Ports::reserve());
+        let backup = format!("{FIXTURES}/{version}/backup");
         dev.run(&["restore", &backup]).ok();
         check_content(&dev, version);
-        check_definitions(&dev);
+        check_definitions(&dev, version);
         dev.run(&["backup", "verify", &backup]).ok();
         let policy = fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap();
         assert_eq!(dev.run(&["backup", "policy", &backup]).ok(), policy);
@@ -78,7 +79,7 @@ fn the_data_directories_of_earlier_releases_are_opened() {
         assert!(place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success());
         let dev = Dev::start_with(&["--auth", "on"], place, Ports::reserve());
         check_content(&dev, version);
-        check_definitions(&dev);
+        check_definitions(&dev, version);
 
         let read = |name: &str| fs::read_to_string(format!("{FIXTURES}/{version}/{name}")).unwrap();
         assert_eq!(dev.run(&["policy", "show"]).ok(), read("policy.toml"));
@@ -90,6 +91,11 @@ fn the_data_directories_of_earlier_releases_are_opened() {
         reader.run(&["get", "documents/todos/1"]).ok();
         let refused = reader.run(&["get", "types/users/ada"]);
         assert!(refused.err.contains("error[forbidden]"), "{refused:?}");
+        if has_all_features(version) {
+            let create = ["put", "documents/reports/1", r#"{"title":"Roof"}"#, "--document"];
+            reader.run(&create).ok();
+            reader.run(&create).fails("forbidden", 7);
+        }
     }
 }
 
@@ -131,8 +137,8 @@ fn check_content(dev: &Dev, version: &str) {
     assert_eq!(dev.run(&["add", "consistent/stock/lamp", "-3"]).ok(), "9\n");
 }
 
-/// Checks the settings of the keyspaces, the index and the quota.
-fn check_definitions(dev: &Dev) {
+/// Checks the settings of the keyspaces, the indexes and the quota.
+fn check_definitions(dev: &Dev, version: &str) {
     for (keyspace, settings) in [
         ("types", json!({ "conflict": "siblings", "layout": "collection", "quorum": "strict", "w": "majority" })),
         ("ttl", json!({ "layout": "key", "quorum": "sloppy", "n": 2, "r": 1, "w": 2, "ttl": 1_576_800_000 })),
@@ -152,6 +158,20 @@ fn check_definitions(dev: &Dev) {
     let found = dev.run(&["find", "documents/todos", "--order", "due"]);
     assert!(found.err.contains("todos-due"), "{found:?}");
     assert_eq!(found.out.lines().map(|line| &line[..1]).collect::<String>(), "12", "{found:?}");
+
+    if has_all_features(version) {
+        let types = json_of(dev, &["keyspace", "show", "types", "--json"]);
+        assert_eq!((&types["regions"], &types["level"]), (&json!(["eu"]), &json!("each")));
+        assert!(dev.run(&["index", "list", "documents"]).ok().contains("title,due"));
+        dev.run(&["index", "create", "documents/todos", "title,due", "--wait"]).ok();
+        let found = dev.run(&["find", "documents/todos", "--where", "title=Milk", "--order", "due"]);
+        assert!(found.err.contains("todos-title-due") && found.out.starts_with("1\t"), "{found:?}");
+    }
+}
+
+/// Returns whether the fixture has write rules, and with them a region and a compound index.
+fn has_all_features(version: &str) -> bool {
+    fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap().contains("fields=")
 }
 
 fn json_of(dev: &Dev, arguments: &[&str]) -> Value {

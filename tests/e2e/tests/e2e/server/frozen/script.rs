@@ -1,12 +1,12 @@
-//! The session that is recorded: two nodes, and a client that uses everything once.
+//! The session that is recorded: two nodes, and a client that sends the main kinds of requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use futures_util::StreamExt;
 use shoal_client::{
-    Action, Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, ReplicationClass,
-    Value, WatchFrom,
+    Action, Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Level, Operation, Patch,
+    ReplicationClass, Value, WatchFrom,
 };
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::RequestId;
@@ -76,14 +76,14 @@ pub(super) async fn record() -> Vec<Line> {
     let to_a = sockets[0].local_addr().unwrap();
     let pair = Pair::start(Some((sockets, Tape::clone(&tape)))).await;
     let url = format!("shoal://{to_a}/?ca={}", pair.a.facts().ca_pin);
-    use_everything(&Client::builder().unrouted().connect(&url).await.unwrap()).await;
+    play(&Client::builder().unrouted().connect(&url).await.unwrap()).await;
 
     let heard = tape.lock().unwrap().clone();
     let (clients, nodes): (Vec<_>, Vec<_>) = heard.into_iter().partition(|heard| heard.is_client);
     clients.into_iter().map(Line::from).chain(samples(nodes)).collect()
 }
 
-async fn use_everything(client: &Client) {
+async fn play(client: &Client) {
     let class = ReplicationClass::new(2, 0, 0);
     let spec = KeyspaceSpec { class, layout: KeyspaceLayout::Collection, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
@@ -91,6 +91,7 @@ async fn use_everything(client: &Client) {
     client.show_keyspace("app").await.unwrap();
     client.list_keyspaces().await.unwrap();
     write_and_read(&client.keyspace("app").await.unwrap(), client).await;
+    patch_and_find(&client.keyspace("app").await.unwrap()).await;
     transact(client).await;
 
     client.explain(&Address::parse("app/all/register").unwrap()).await.unwrap();
@@ -136,6 +137,14 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     let keys: BTreeSet<_> = all.scan().page().await.unwrap().rows.into_iter().map(|row| row.key).collect();
     assert_eq!(keys.len(), 4);
     assert!(all.register("counter").unwrap().update(|_: Vec<u8>| 1).await.is_err());
+}
+
+async fn patch_and_find(app: &Keyspace) {
+    let todos = app.collection("todos").unwrap();
+    let milk = todos.document("milk").unwrap().level(Level::Each);
+    milk.patch(Patch::new().put("due", &12).add("votes", 1)).await.unwrap();
+    let found = todos.find().lt("due", 20).order("due").level(Level::Global).page().await.unwrap();
+    assert_eq!(found.rows.len(), 1);
 }
 
 async fn transact(client: &Client) {
