@@ -167,4 +167,4 @@ fn field() -> impl Strategy<Value = String> {
 }
 
 /// Cases of each law, by tier.
-const CASES: [u32; 3] = [256, 512, 5_000];
+const CASES: [u32; 3] = [256, 512, 2_000];

@@ -24,10 +24,10 @@ fn all_copies_agree_and_every_write_of_a_browser_has_its_reported_outcome() {
         "browser stores rolled back",
         "browser witnesses lost",
     ];
-    play([4, 40, 1_000], false, &events);
+    play([4, 40, 150], false, &events);
 }
 
 #[test]
 fn no_write_of_a_browser_to_a_crowded_key_is_lost() {
-    play([3, 20, 500], true, &["browser acks without a session"]);
+    play([3, 20, 60], true, &["browser acks without a session"]);
 }

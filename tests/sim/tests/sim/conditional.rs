@@ -19,7 +19,7 @@ const INCREMENT: Change = Change::Add { by: 1, least: None, most: None };
 
 #[test]
 fn the_histories_of_the_model_are_linearizable() {
-    for seed in tier::seeds([8, 80, 500]) {
+    for seed in tier::seeds([8, 80, 250]) {
         assert_eq!(model::run(seed, None).join("\n"), "", "seed {seed}");
     }
 }

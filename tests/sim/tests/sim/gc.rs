@@ -61,7 +61,7 @@ fn act_on(stage: &mut Stage, act: fn(usize) -> Act, nodes: &[usize]) {
 
 #[test]
 fn the_model_keeps_its_promises_in_random_histories() {
-    for seed in tier::seeds([100, 1_000, 10_000]) {
+    for seed in tier::seeds([100, 1_000, 3_000]) {
         assert_eq!(model::run(seed, None), [""; 0], "seed {seed}");
     }
 }

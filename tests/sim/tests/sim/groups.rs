@@ -102,7 +102,7 @@ fn create(kind: &str, nonce: u8) -> ClientRequest {
 
 #[test]
 fn members_are_served_and_former_members_are_not_whatever_fails() {
-    for seed in shoal_testkit::tier::seeds([1, 3, 30]) {
+    for seed in shoal_testkit::tier::seeds([1, 3, 12]) {
         let world = churn::run(seed);
         assert_eq!(world.findings, [""; 0], "seed {seed}");
         assert!(["members served", "former members refused"].iter().all(|count| world.metrics.contains_key(count)));

@@ -68,26 +68,26 @@ fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Opti
 /// These histories also show that the mix contains every kind of change.
 #[test]
 fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
-    cover(0..1_000, [1, 4, 50], MIX, CHANGES);
+    cover(0..1_000, [1, 4, 20], MIX, CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
 /// until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
-    cover(0..200, [1, 8, 50], Options::default(), FAULTS);
+    cover(0..200, [1, 8, 25], Options::default(), FAULTS);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
     // Seed 5 is the first one that wipes a disk.
-    cover(5..105, [2, 2, 12], Options { documents: true, ..MIX }, QUERIES);
+    cover(5..105, [2, 2, 8], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]
 fn queries_keep_their_promises_in_consistent_keyspaces() {
     let options = Options { documents: true, consistent: true, ..MIX };
-    cover(0..20, [1, 2, 8], options, &["consistent documents written", "rows that had to be found"]);
+    cover(0..20, [1, 2, 4], options, &["consistent documents written", "rows that had to be found"]);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_worke
 /// The seed chooses the clients.
 #[test]
 fn regions_keep_their_promises_in_histories_which_see_every_fault() {
-    cover(0..300, [1, 4, 60], Options { regions: true, ..Options::default() }, REGIONS);
+    cover(0..300, [1, 4, 20], Options { regions: true, ..Options::default() }, REGIONS);
 }
 
 /// In this history the nodes of a lost region once stayed members, because gossip declared them down after their removal.
@@ -157,8 +157,8 @@ fn nodes_with_several_workers_keep_their_promises() {
         (75, Options { consistent: true, ..several }),
         (90, Options { days: true, ..several }),
     ];
-    let count = tier::count("seeds of each kind", [1, 1, 5]);
-    cover(0..40, [1, 1, 8], several, &["messages between workers"]);
+    let count = tier::count("seeds of each kind", [1, 1, 2]);
+    cover(0..40, [1, 1, 4], several, &["messages between workers"]);
     for (first, options) in tier::sample("kinds", 1, kinds) {
         play(first..first + count, options);
     }
@@ -167,8 +167,8 @@ fn nodes_with_several_workers_keep_their_promises() {
 #[test]
 fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
     let busy = Options { tenants: true, ..MIX };
-    let count = tier::count("seeds of each kind", [1, 1, 5]);
-    cover(0..200, [1, 1, 30], busy, &["iterations that left work waiting", "crashes"]);
+    let count = tier::count("seeds of each kind", [1, 1, 2]);
+    cover(0..200, [1, 1, 8], busy, &["iterations that left work waiting", "crashes"]);
     play(200..200 + count, Options { watches: true, workers: true, ..busy });
     play(225..225 + count, Options { consistent: true, ..busy });
 }

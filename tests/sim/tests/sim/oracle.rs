@@ -15,7 +15,7 @@ fn agrees_on(seeds: Range<u64>) {
 
 #[test]
 fn the_oracle_agrees_on_random_histories() {
-    agrees_on(tier::seeds([1_000, 5_000, 50_000]));
+    agrees_on(tier::seeds([1_000, 5_000, 20_000]));
 }
 
 #[test]

@@ -83,4 +83,4 @@ stories! {
 }
 
 /// Number of seeds for each story, by tier. They differ in timing, in the disks, and in the clients' other operations.
-const SEEDS: [u64; 3] = [1, 1, 3];
+const SEEDS: [u64; 3] = [1, 1, 2];

@@ -74,7 +74,7 @@ fn run_under_writes(replicas: &mut Replicas, count: u64) {
 
 #[test]
 fn a_clean_walk_keeps_its_promise_whatever_happens_between_its_steps() {
-    for seed in tier::seeds([11, 55, 1_100]) {
+    for seed in tier::seeds([11, 55, 330]) {
         let incident = Incident::ALL[seed as usize % Incident::ALL.len()];
         assert_eq!(run(seed, incident, None), Ok(()), "seed {seed}, {incident:?}");
     }

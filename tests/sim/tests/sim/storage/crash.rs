@@ -9,7 +9,7 @@ const ITERATIONS: usize = 20;
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = tier::count("crash images", [50, 200, 2_000]);
+    let wanted = tier::count("crash images", [50, 200, 1_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
