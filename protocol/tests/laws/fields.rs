@@ -138,7 +138,7 @@ fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
     cluster.converge()
 }
 
-/// Histories in each of the three kinds of keyspace, by tier.
-const HISTORIES: [u32; 3] = [256, 512, 33_334];
+/// Histories in each of the three kinds of keyspace, by tier. `PROPTEST_CASES` asks for more.
+const HISTORIES: [u32; 3] = [256, 512, 3_000];
 /// The changes of a history must fit the 128 bits of a `Twin`.
 const STEPS_MAX: usize = 40;

@@ -171,7 +171,7 @@ fn check_definitions(dev: &Dev, version: &str) {
 
 /// Returns whether the fixture has write rules, and with them a region and a compound index.
 fn has_all_features(version: &str) -> bool {
-    fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap().contains("fields=")
+    !version.starts_with("format-")
 }
 
 fn json_of(dev: &Dev, arguments: &[&str]) -> Value {
