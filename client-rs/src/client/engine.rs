@@ -212,7 +212,10 @@ impl Engine {
         let is_guarded = has_regions && is_shown && matches!(call.repeat, Repeat::Reads);
         let stale_read = &Mutex::new(None);
         let send = |target: Arc<Target>, left: Left| async move {
-            let raised = if is_guarded { self.own_writes.raise(request, &target, self.clock.instant()) } else { None };
+            // An address does not tell the region, because DNS or a load balancer can move it.
+            let connection = if has_regions { Some(self.pool.connection(&target, grant).await?) } else { None };
+            let region = connection.as_ref().map_or("", |connection| &connection.welcome().region);
+            let raised = if is_guarded { self.own_writes.raise(request, region, self.clock.instant()) } else { None };
             let sent = raised.as_ref().map_or(request, |read| &read.request);
             if has_regions && raised.is_none() {
                 // Boxed, because every request would otherwise copy the size of this future.
@@ -227,7 +230,7 @@ impl Engine {
                 }
             }
             if has_regions && let Ok(response) = &result {
-                self.own_writes.note(request, response, &target, self.clock.instant());
+                self.own_writes.note(request, response, region, self.clock.instant());
             }
             let may_move = home_count.is_some() && result.is_ok();
             let result = judge(result);

@@ -73,31 +73,30 @@ impl OwnWrites {
         self.is_enabled.load(Ordering::Relaxed)
     }
 
-    /// Remembers the writes that `target` has acknowledged.
-    pub(super) fn note(&self, request: &ClientRequest, response: &ClientResponse, target: &Target, now: Instant) {
+    /// Remembers the writes that `region` has acknowledged.
+    pub(super) fn note(&self, request: &ClientRequest, response: &ClientResponse, region: &str, now: Instant) {
         if let (ClientRequest::Batch(items), ClientResponse::Batch(results)) = (request, response) {
             for (item, result) in items.iter().zip(results) {
                 if let Ok(response) = result {
-                    self.note_one(item.place().clone(), response, target, now);
+                    self.note_one(item.place().clone(), response, region, now);
                 }
             }
         } else if let (ClientRequest::Data(data), ClientResponse::Written(_)) = (request, response) {
             let subject = data.subject();
             let [collection, key] =
                 [subject.collection, subject.key].map(|part| Bytes::copy_from_slice(part.unwrap_or_default()));
-            self.note_one(Place { keyspace: subject.keyspace, collection, key }, response, target, now);
+            self.note_one(Place { keyspace: subject.keyspace, collection, key }, response, region, now);
         }
     }
 
     /// Remembers a write, unless fallbacks have it: no read asks those.
-    fn note_one(&self, place: Place, response: &ClientResponse, target: &Target, at: Instant) {
+    fn note_one(&self, place: Place, response: &ClientResponse, region: &str, at: Instant) {
         let ClientResponse::Written(written) = response else { return };
         if written.fallbacks > 0 {
             return;
         }
         // A copy, because the context shares the buffer of its response.
         let context = EncodedContext(written.context.0.to_vec().into());
-        let region = region_of(target);
         let mut writes = self.current(at);
         let Writes { generations: [newer, older], forgotten, .. } = &mut *writes;
         if let Some(earlier) = newer.remove(&place).or_else(|| older.remove(&place))
@@ -133,9 +132,8 @@ impl OwnWrites {
         writes
     }
 
-    /// Returns a read at the level `each`, if the region of `target` may lack forgotten writes to its keyspaces.
-    pub(super) fn raise(&self, request: &ClientRequest, target: &Target, now: Instant) -> Option<Box<RaisedRead>> {
-        let region = region_of(target);
+    /// Returns a read at the level `each`, if `region` may lack forgotten writes to its keyspaces.
+    pub(super) fn raise(&self, request: &ClientRequest, region: &str, now: Instant) -> Option<Box<RaisedRead>> {
         let lacking =
             |(id, regions): &(KeyspaceId, Vec<String>)| regions.iter().all(|one| one != region).then_some(*id);
         let doubted: Vec<_> = self.current(now).forgotten.keys().filter_map(lacking).collect();
@@ -250,11 +248,6 @@ fn stale_end() -> End {
     End::Responded(RequestError::Stale { object: Object::default().encode() })
 }
 
-/// A node whose region is unknown counts as a region of its own.
-fn region_of(target: &Target) -> &str {
-    if target.region.is_empty() { target.name() } else { &target.region }
-}
-
 impl Engine {
     /// Carries the writes that a scan must show to the region of `target`. Those that cannot be fetched fail it once, or
     /// the last writes to a lost region would stop all queries.
@@ -267,7 +260,8 @@ impl Engine {
     ) -> Result<(), End> {
         let ClientRequest::Data(data) = &call.request else { return Ok(()) };
         let Some(scan) = data.scan() else { return Ok(()) };
-        let region = region_of(target);
+        let connection = self.pool.connection(target, grant).await?;
+        let region = &connection.welcome().region;
         let mut missing = self.own_writes.missing_in(region, scan, self.clock.instant());
         let mut stale = Vec::new();
 

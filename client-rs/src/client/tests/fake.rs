@@ -161,6 +161,11 @@ impl FakeCluster {
         }
     }
 
+    /// Sets the region that new connections to the address report.
+    pub(crate) fn set_region(&self, node: &str, region: &'static str) {
+        locked(&self.0).nodes.get_mut(node).unwrap().region = region;
+    }
+
     /// Sets the round trip that new connections to the node report.
     pub(crate) fn set_round_trip(&self, node: &str, round_trip: Duration) {
         locked(&self.0).nodes.get_mut(node).unwrap().round_trip = round_trip;

@@ -110,6 +110,20 @@ async fn a_region_that_may_lack_a_forgotten_write_is_read_at_each_or_is_stale_on
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_notices_that_its_address_leads_to_another_region() {
+    let cluster = two_regions();
+    let client = Client::builder().unrouted().connect_over(cluster.dial(), vec!["d".into()]).await.unwrap();
+    counter(&client).await.add(1).await.unwrap();
+    tokio::time::advance(Duration::from_secs(601)).await;
+    cluster.set_region("d", "us");
+    cluster.script("d", &[Act::DropBefore]);
+
+    counter(&client).await.read().await.unwrap();
+    let Some((_, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
+    assert_eq!(get.level, Some(Level::Each));
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_leaves_the_region_without_failover_or_in_a_confined_keyspace() {
     for is_confined in [false, true] {
         let cluster = two_regions();
