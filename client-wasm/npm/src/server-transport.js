@@ -177,9 +177,9 @@ export class Transport {
 
   // Reads again if a load balancer has moved to another region, which may lack the client's writes.
   async #guarded(request, node, send) {
-    const expected = this.routes.serving(node);
+    const expected = this.routes.serving?.(node);
     const result = await request.guard(request, expected ?? node, send);
-    const region = this.routes.serving(node);
+    const region = this.routes.serving?.(node);
     return expected && region !== expected ? request.guard(request, region, send) : result;
   }
 
