@@ -97,6 +97,17 @@ class Regions(unittest.TestCase):
         client.find_page("app")
         self.assertEqual(self.carried(), [("us", "app/a", "POST"), ("eu", "app/b", "us")])
 
+    def test_files_and_listings_of_collections_show_own_writes_after_a_move(self) -> None:
+        client = self.connect()
+        files = client.files("app/photos")
+        files.delete("0" * 96)
+        self.down, self.refusals = {"eu1", "eu2"}, ["stale"]
+        with self.assertRaisesRegex(ShoalError, "stale"):
+            client.collections("app")
+        with self.assertRaisesRegex(ShoalError, "wrong_type"):
+            files.info("0" * 96)
+        self.assertEqual(self.sent[-1].headers["Shoal-Context"], "DELETE")
+
     def test_a_write_that_cannot_be_fetched_fails_one_query(self) -> None:
         client = self.connect()
         client.apply_many([(f"app/{key}", Operation.counter_add(1)) for key in range(300)])

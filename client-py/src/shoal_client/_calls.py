@@ -92,7 +92,7 @@ class Request:
     can_fall_back: bool = False
     #: Whether a read only prepares a write.
     is_for_write: bool = False
-    #: The address that chooses the region of a batch or a transaction.
+    #: The address that chooses the region of a batch, a transaction or a listing of collections.
     first_address: str = ""
     #: Whether the JSON of the response gets its header `Date` as the member `date`.
     wants_date: bool = False
@@ -101,6 +101,11 @@ class Request:
     def address(self) -> str:
         """The address of the data that the request carries; empty if it has none."""
         return self.path.partition("/")[2] if self.path.startswith(("data/", "query/")) else self.first_address
+
+    @property
+    def is_write(self) -> bool:
+        """Whether it changes data. An idempotent write is repeated like a read."""
+        return self.repeat != "reads" or self.method in ("PUT", "DELETE")
 
     @property
     def is_without_result(self) -> bool:
@@ -318,7 +323,7 @@ class Cluster:
         except ShoalError as refusal:
             raise (UnknownOutcome(str(refusal)) if may_be_stored else refusal) from None
         error = ShoalError("timeout", "no response before the deadline")
-        may_read_again = request.repeat == "reads" and bool(request.address)
+        may_read_again = not request.is_write and bool(request.address)
         while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
                 release()
@@ -379,7 +384,7 @@ class Cluster:
 
     def doubted(self, request: Request, node: int) -> set[str]:
         """Returns the keyspaces of a read that have forgotten writes which the region of a node may lack."""
-        if not self.regions.are_named or request.repeat != "reads" or request.is_for_write or request.parameters.get("level") == "each":
+        if not self.regions.are_named or request.is_write or request.is_for_write or request.parameters.get("level") == "each":
             return set()
         doubted = self.regions.doubted_in(self.regions.serving(node))
         addresses = [item["at"] for item in decode_json(request.body)] if doubted and request.path == "batch" else [request.address]
@@ -452,10 +457,10 @@ class Cluster:
                 if all(one.get("code") in UNSERVED for one in document):
                     return Failure(error_of(document[0]))
                 for item, one in zip(decode_json(request.body), document, strict=True):
-                    self.regions.note(item["at"], one, request.repeat != "reads", region)
+                    self.regions.note(item["at"], one, request.is_write, region)
             if context := response.headers.get("Shoal-Context"):
                 document = {**document, "context": context}
-                self.regions.note(request.address, document, request.repeat != "reads", region)
+                self.regions.note(request.address, document, request.is_write, region)
                 if request.method == "GET" and not request.parameters.get("r"):
                     self.regions.fetched(request.address, request.headers.get("Shoal-Context"), region)
             return read({**document, "date": response.headers["Date"]} if request.wants_date else document)

@@ -209,7 +209,8 @@ class FileKeys:
 
     def read(self, key: str, level: str | None = None) -> Call[Any]:
         """Returns the JSON or the bytes of a register, no bytes for other content, and `None` for an absent key."""
-        record = yield from self._send("GET", key, {"level": level})
+        headers = self.cluster.regions.own_write(self._address(key), "Shoal-Context")
+        record = yield from self._send("GET", key, {"level": level}, headers=headers)
         value = record.get("values", [{}])[0]
         return None if record.get("code") == "not_found" else value.get("json") or b64decode(value.get("base64", ""))
 
@@ -276,9 +277,12 @@ class FileKeys:
 
         return Pages(self.cluster, request, lambda row: KEY.fullmatch(str(row.get("key"))), None, None)
 
+    def _address(self, key: str) -> str:
+        return f"{self.path}/{Address.path_of(Address(key))}"
+
     def _send(self, verb: str, key: str, parameters: Json, **content: Any) -> Call[Json]:
         # These writes are idempotent, so they are repeated as freely as reads.
-        request = Request(verb, f"data/{self.path}/{Address.path_of(Address(key))}", parameters, **content)
+        request = Request(verb, f"data/{self._address(key)}", parameters, **content)
         return self.cluster.request(request, self.cluster.deadline(), dict)
 
 

@@ -286,7 +286,7 @@ class Methods(Queries, Groups):
 
         `below` restricts the list to that collection and those below it, and needs only the right to read these.
         """
-        path = f"keyspaces/{Address.path_of(Address(keyspace))}/collections"
+        name = Address.path_of(Address(keyspace))
         parameters: Json = {"below": below, "prefix": prefix, "limit": 1000}
 
         def read(page: Json) -> tuple[list[CollectionSize], bool, str | None]:
@@ -294,7 +294,7 @@ class Methods(Queries, Groups):
 
         sizes, weak = [], False
         while parameters.get("cursor", True):
-            request = Request("GET", path, parameters)
+            request = Request("GET", f"keyspaces/{name}/collections", parameters, first_address=f"{name}/")
             more, is_complete, parameters["cursor"] = yield from self._cluster.request(request, self._cluster.deadline(), read)
             sizes += more
             weak |= not is_complete

@@ -6,6 +6,7 @@
 import { ShoalError } from './errors.js';
 import { stringify } from './json.js';
 import { Observable } from './observable.js';
+import { pageWrites } from './server-own-writes.js';
 import { transportOf } from './server-transport.js';
 import { Client } from './server.js';
 
@@ -76,10 +77,11 @@ class Subtree {
 
   async collections(options) {
     const [keyspace, root] = this.#address;
+    const { guard } = pageWrites(this.#db.http);
     const query = new URLSearchParams({ below: root, sorted: true, limit: NAMES_COUNT });
     for (const names = []; ; ) {
       const path = `keyspaces/${encodeURIComponent(keyspace)}/collections?${query}`;
-      const { body } = await transportOf(this.#db).send('GET', path, { ...options, keyspace });
+      const { body } = await transportOf(this.#db).send('GET', path, { ...options, keyspace, guard });
       names.push(...body.collections.map(({ collection }) => collection).filter((name) => typeof name === 'string'));
       if (!body.cursor) return names;
       query.set('cursor', body.cursor);

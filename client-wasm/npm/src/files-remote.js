@@ -6,6 +6,7 @@
 import { ShoalError } from './errors.js';
 import * as format from './files-format.js';
 import { Call, only } from './server-call.js';
+import { encodeAddress } from './transaction.js';
 
 // A node reads the values also for a listing of keys, so a long page would read the chunks that a walk wants to skip.
 const WALK_KEYS = 16;
@@ -15,9 +16,9 @@ const DELETES_AT_ONCE = 4;
 export class Files {
   #keys;
 
-  constructor(transport, path) {
+  constructor(transport, path, own) {
     const parts = format.splitPath(path);
-    this.#keys = (options, names) => new FileKeys(transport, parts, only(options, names));
+    this.#keys = (options, names) => new FileKeys(transport, parts, only(options, names), own);
   }
 
   async put(data, options = {}) {
@@ -74,19 +75,22 @@ export class Files {
 }
 
 // The requests of one call. `chunkMs` is the least time for an attempt that carries a chunk.
+// `own` has the writes that reads must show in any region. The queue of a browser has none, because it keeps its files.
 export class FileKeys {
   #transport;
   #base;
   #options;
   #chunkMs;
+  #own;
   // The header `Date` of the last response.
   #date;
 
-  constructor(transport, parts, { signal, timeoutMs, chunkMs }) {
+  constructor(transport, parts, { signal, timeoutMs, chunkMs }, own) {
     this.#transport = transport;
-    this.#base = `data/${parts.map(encodeURIComponent).join('/')}/`;
+    this.#base = `${encodeAddress(parts)}/`;
     this.#options = { keyspace: parts[0], signal, timeoutMs };
     this.#chunkMs = chunkMs;
+    this.#own = own;
   }
 
   // The time of the node that has responded last. The clock of a device can be wrong by years.
@@ -240,9 +244,18 @@ export class FileKeys {
 
   async #send(method, key, parameters, more) {
     const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
-    const { body, headers } = await this.#transport.send(method, `${this.#base}${encodeURIComponent(key)}?${query}`, { ...this.#options, ...more });
-    this.#date = headers.get('date');
-    return body;
+    const [at, own] = [this.#base + encodeAddress([key]), this.#own];
+    const scope = key ? { headers: { 'shoal-context': own?.contextOf(at) } } : { prefixes: [at + encodeAddress([parameters.prefix ?? ''])] };
+    const reading = method === 'GET' && { guard: own?.guard, ...scope };
+    try {
+      const { body, headers } = await this.#transport.send(method, `data/${at}?${query}`, { ...this.#options, ...reading, ...more });
+      if (!reading) own?.note(at, { context: headers.get('shoal-context'), ...body }, headers.get('shoal-region'));
+      this.#date = headers.get('date');
+      return body;
+    } catch (error) {
+      own?.note(at, { code: error?.code });
+      throw error;
+    }
   }
 }
 

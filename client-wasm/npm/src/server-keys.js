@@ -8,7 +8,6 @@ import { ShoalError } from './errors.js';
 import { stringify } from './json.js';
 import { UnknownOutcome } from './server-call.js';
 import { decodeName, encodeName, entryOf, inPath, writtenOf } from './server-data.js';
-import { OwnWrites } from './server-own-writes.js';
 import { errorOf, having, keyspaceOf } from './server-transport.js';
 import { exactValues } from './terms.js';
 
@@ -19,12 +18,12 @@ const SESSION_KEYS_MAX = 65_536;
 const UNSERVED = ['unavailable', 'wrong_region'];
 
 export class Keys {
-  own = new OwnWrites();
   #transport;
   #session;
 
-  constructor(transport) {
+  constructor(transport, own) {
     this.#transport = transport;
+    this.own = own;
   }
 
   // Reads a key, including this client's latest write in any region.

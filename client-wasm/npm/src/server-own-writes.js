@@ -5,7 +5,7 @@
 // A cluster without regions leaves this empty. Source: docs/design/regions.md#clients.
 
 import { stringify } from './json.js';
-import { KEEP_MS, isTooHigh, staleError } from './own-writes.js';
+import { KEEP_MS, isTooHigh, readAgain, staleError } from './own-writes.js';
 import { errorOf, keyspaceOf } from './server-transport.js';
 
 const KEYS_MAX = 10_000;
@@ -61,8 +61,7 @@ export class OwnWrites {
     }
 
     try {
-      const result = await send({ ...request, parameters: { ...request.parameters, level: 'each' } });
-      if (request.path === 'batch' && result.some(isTooHigh)) throw result.find(isTooHigh);
+      const result = await readAtEach(request, send);
       for (const [id, { until }] of doubted()) if (until <= now) this.#forgotten.delete(id);
       return result;
     } catch (error) {
@@ -106,4 +105,23 @@ export class OwnWrites {
     if ([...this.#until].every(([other, until]) => other === region || until <= now)) return [];
     return [...this.#writes.values()].filter(({ at, until, regions }) => !regions.has(region) && now < until && prefixes.some((one) => at.startsWith(one)));
   }
+}
+
+// The same for a page, which shares the record of `own-writes.js` with its replica and the other tabs. That record has no keys.
+export function pageWrites({ own, onWrite }) {
+  const nothing = () => {};
+  const note = (at, { acks }, region) => acks && region && onWrite(region);
+  const guard = async (request, node, send) => {
+    let region;
+    let result = await send({ ...request, read: (body, headers) => ((region = headers.get('shoal-region')), request.read(body, headers)) });
+    for (const keyspace of new Set(request.keyspaces)) await readAgain(own, keyspace, region, async () => (result = await readAtEach(request, send)));
+    return result;
+  };
+  return { note, guard, fetched: nothing, contextOf: nothing, forget: nothing };
+}
+
+async function readAtEach(request, send) {
+  const result = await send({ ...request, parameters: { ...request.parameters, level: 'each' } });
+  if (request.path === 'batch' && result.some(isTooHigh)) throw result.find(isTooHigh);
+  return result;
 }

@@ -65,9 +65,9 @@ export class Transport {
   }
 
   // Sends an idempotent request, and resolves to `{ body, headers }`. Throws the error of the last attempt, whatever earlier ones have stored.
-  async send(method, path, { keyspace, json, bytes, headers, signal, attemptMs = 0, timeoutMs = Math.max(attemptMs, this.timeoutMs) } = {}) {
+  async send(method, path, { keyspace, json, bytes, headers, guard, prefixes, signal, attemptMs = 0, timeoutMs = Math.max(attemptMs, this.timeoutMs) } = {}) {
     const type = bytes ? 'application/octet-stream' : json === undefined ? null : 'application/json';
-    const request = { method, path, keyspaces: keyspace ? [keyspace] : [], body: bytes ?? stringify(json), attemptMs };
+    const request = { method, path, keyspaces: keyspace ? [keyspace] : [], body: bytes ?? stringify(json), attemptMs, guard, prefixes };
     const read = (body, headers) => ({ body, headers });
     return this.request({ ...request, headers: { 'content-type': type, ...headers }, read }, this.begin({ signal, timeoutMs }));
   }

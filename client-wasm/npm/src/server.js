@@ -11,6 +11,7 @@ import { Query } from './query.js';
 import { only, sleep } from './server-call.js';
 import { Entry, Operation, atOf, checkAfter, defined, documentOf, encodePatch, membersOf, withDigitsOf } from './server-data.js';
 import { Keys } from './server-keys.js';
+import { OwnWrites, pageWrites } from './server-own-writes.js';
 import { Queries } from './server-queries.js';
 import { ServerRoutes } from './server-regions.js';
 import { CHANGED, Transport, transportOf } from './server-transport.js';
@@ -34,10 +35,10 @@ export class Client extends Queries {
   #nodes;
   #closed;
 
-  constructor(nodes, options) {
+  constructor(nodes, options, own = new OwnWrites()) {
     const closed = new AbortController();
     const transport = nodes instanceof Transport ? nodes : connect(nodes, options, closed.signal);
-    const keys = new Keys(transport);
+    const keys = new Keys(transport, own);
     super(transport, keys);
     this.#transport = transport;
     this.#keys = keys;
@@ -46,7 +47,7 @@ export class Client extends Queries {
   }
 
   static of(db) {
-    if (!clients.has(db)) clients.set(db, new Client(transportOf(db)));
+    if (!clients.has(db)) clients.set(db, new Client(transportOf(db), {}, pageWrites(db.http)));
     return clients.get(db);
   }
 
@@ -174,7 +175,7 @@ export class Client extends Queries {
   }
 
   files(path) {
-    return new Files(this.#transport, path);
+    return new Files(this.#transport, path, this.#keys.own);
   }
 
   #sender(options) {

@@ -92,8 +92,8 @@ export class Shoal extends Observable {
       if (this.isOver) throw closed();
       if (this.#status.state === 'offline' && !this.#needsToken()) throw new ShoalError('offline', this.#status.problem);
     };
-    // Also for `consistent.js`.
-    this.http = { urls: [], token: options.token, check, closed: this.#closed.signal };
+    // Also for the optional entry points.
+    this.http = { urls: [], token: options.token, check, closed: this.#closed.signal, own: this.#own, onWrite };
     this.http.routeOf = router(this.http, this.#saved, options.failover);
     this.outbox = new Outbox(this, (text) => this.#write({ what: 'retry', text }), (entry) => this.#tabs?.say({ type: 'discard', entry }));
     this.#groups = groupsOf({

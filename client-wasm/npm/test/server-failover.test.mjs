@@ -57,6 +57,16 @@ test('a query in another region first fetches the own writes, and fails once wit
   await world.shoal.findPage('k/a', { below: true });
 });
 
+test('files and listings of collections show the own writes in another region', async (t) => {
+  const world = start(t);
+  const [files, id] = [world.shoal.files('k/a'), '0'.repeat(96)];
+  await files.delete(id);
+  Object.assign(world, { eu1: refuse, eu2: refuse, us1: (path) => ({ batch: [{ code: 'stale' }], data: { code: 'not_found' } })[path] });
+  assert.equal(await files.info(id), null);
+  assert.equal(world.sent.at(-1).headers['shoal-context'], 'written');
+  await assert.rejects(world.run(world.shoal.collections('k')), { code: 'stale' });
+});
+
 test('another region is read at `each` until forgotten writes are old', async (t) => {
   const world = start(t);
   world.eu1 = (path) => (path === 'batch' ? Array(1000).fill({ acks: 2, fallbacks: 0, context: 'written' }) : undefined);

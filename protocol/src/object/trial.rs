@@ -70,7 +70,7 @@ impl<'a> TrialWrite<'a> {
         }
     }
 
-    /// Checks that a create shows. Fields that it left hidden would appear in the next document of the key, whoever writes that.
+    /// Checks that a create results in a visible document. Otherwise its fields would appear in the key's next document, whoever writes it.
     pub(crate) fn check_shown(&self) -> Result<(), WriteRefusal> {
         if self.is_absent(&self.after) && !self.is_repetition() { Err(WriteRefusal::NoCreation) } else { Ok(()) }
     }

@@ -60,7 +60,7 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
         return Err(Problem::request("`from` needs `sorted=true`"));
     }
 
-    let root = parameters.below.clone().map(Bytes::from);
+    let (root, level) = (parameters.below.clone().map(Bytes::from), parameters.level);
     let mut listing = listing_of(parameters)?;
     let mut all = CollectionsPage::<CollectionDocument> { collections: Vec::new(), cursor: None, complete: true };
     let (until, mut read_bytes, mut names_bytes) = (Instant::now() + WORK_WITHIN, 0, 0);
@@ -73,7 +73,7 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
         }
 
         let scope = ScanScope::in_partition(root.clone(), partition);
-        let scan = Scan { cursor: Some(cursor), ..Scan::new(info.id, scope, LISTING_PAGE_ROWS) };
+        let scan = Scan { cursor: Some(cursor), level, ..Scan::new(info.id, scope, LISTING_PAGE_ROWS) };
         let page = page(&caller, &info, None, None, DataRequest::Scan(scan)).await?;
         all.complete &= page.complete;
         read_bytes +=
@@ -100,7 +100,8 @@ async fn list_sorted(
     let (until, mut names, mut complete) = (Instant::now() + WORK_WITHIN, Vec::<Bytes>::new(), true);
     loop {
         let rows_count = u32::try_from(limit - names.len()).unwrap_or(u32::MAX).min(SKIPPING_ROWS_COUNT);
-        let scan = Scan { cursor, values: false, ..Scan::new(info.id, scope.clone(), rows_count) };
+        let scan =
+            Scan { cursor, values: false, level: parameters.level, ..Scan::new(info.id, scope.clone(), rows_count) };
         let page = page(caller, info, None, None, DataRequest::Scan(scan)).await?;
         complete &= page.complete;
         cursor = match page.rows.last().filter(|_| page.cursor.is_some()) {

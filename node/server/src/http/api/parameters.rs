@@ -186,6 +186,7 @@ pub(super) struct CollectionsParameters {
     pub(super) prefix: Option<String>,
     pub(super) limit: Option<u32>,
     pub(super) cursor: Option<String>,
+    pub(super) level: Option<Level>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
