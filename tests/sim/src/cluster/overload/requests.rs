@@ -103,8 +103,11 @@ impl Dataset {
             RequestKind::SetRead => {
                 each(32, &|n| operate(self.key("set", 0), patch(n, |element| ("set".into(), set_add(element)))))
             }
-            RequestKind::Scan | RequestKind::Query | RequestKind::KeyspaceQuery => {
-                each(ROWS_COUNT, &|n| operate(self.row(n), put(SMALL_BYTES)))
+            RequestKind::Scan => each(ROWS_COUNT, &|n| operate(self.row(n), put(SMALL_BYTES))),
+            // The last request makes all nodes flush. Filtering the rows of a memtable leaves no effect, so it would be free.
+            RequestKind::Query | RequestKind::KeyspaceQuery => {
+                [self.preparations(RequestKind::Scan), vec![ClientRequest::Cluster(ClusterRequest::WeighLayouts)]]
+                    .concat()
             }
             RequestKind::CountersDelete => each(2 * MAPS_COUNT, &|n| {
                 operate(self.key("counters", n / 2), patch(n % 2, |field| (field.to_string(), INCREMENT)))
@@ -147,7 +150,8 @@ impl Dataset {
                 operate(self.key("counters", task % MAPS_COUNT), operation)
             }
             RequestKind::ColdPatch => {
-                operate(self.key("cold", (task + round * 7) % COLD_COUNT), update("n", INCREMENT))
+                // With equal strides, the tasks would form convoys that share their reads.
+                operate(self.key("cold", (task + round * (2 * task + 1)) % COLD_COUNT), update("n", INCREMENT))
             }
             RequestKind::RemoteRead => read(self.remote((task + round) % REMOTE_COUNT)),
             RequestKind::Watch => {

@@ -59,11 +59,12 @@ pub(super) fn host_time(effect: &Effect) -> Duration {
 }
 
 fn response_time(response: &ClientResponse) -> Duration {
-    let of_rows = |rows: &[Row]| rows.iter().map(|row| object_time(&row.object)).sum::<Duration>();
+    let of_rows = |rows: &[Row]| rows.iter().map(|row| ROW + object_time(&row.object)).sum::<Duration>();
     match response {
         ClientResponse::Got(got) => RESPONSE + object_time(&got.object),
-        ClientResponse::Page(page) => RESPONSE + ROW * page.examined + of_rows(&page.rows),
-        ClientResponse::Changes(changes) => RESPONSE + ROW * changes.rows.len() as u32 + of_rows(&changes.rows),
+        // Replicas filter the rows as they read them, so the coordinator works only on the matches.
+        ClientResponse::Page(page) => RESPONSE + of_rows(&page.rows),
+        ClientResponse::Changes(changes) => RESPONSE + of_rows(&changes.rows),
         ClientResponse::Batch(items) => items.iter().flatten().map(response_time).sum(),
         ClientResponse::Written(_) | ClientResponse::Decided(_) | ClientResponse::Keyspace(_) => RESPONSE,
         _ => REPORT,
