@@ -26,7 +26,7 @@ const { output } = await bundle.generate({
   codeSplitting: { groups: [{ name: 'shared', test: (id) => core.has(basename(id)), minShareCount: 2 }] },
 });
 for (const name of readdirSync(directory).filter((name) => name.endsWith('.js'))) rmSync(join(directory, name));
-for (const { fileName, code } of output) {
-  const mark = fileName.startsWith('server') ? NO_SOURCE_LINE : '';
+for (const { fileName, code, moduleIds } of output) {
+  const mark = moduleIds.some((id) => basename(id).startsWith('server')) ? NO_SOURCE_LINE : '';
   writeFileSync(join(directory, fileName), mark + code.replaceAll('/* @__PURE__ */ ', ' ') + mark);
 }
