@@ -96,8 +96,8 @@ impl TwoPhaseCommit {
             self.round.repeat(cx);
             return None;
         }
-        if let CommitStage::Beginning(rival) = self.stage {
-            return self.begin(cx, rival);
+        if let CommitStage::Beginning(awaited) = self.stage {
+            return self.begin(cx, awaited);
         }
 
         // A backup can end its pause early. Snapshots do not disturb it.
@@ -160,14 +160,14 @@ impl TwoPhaseCommit {
         }
     }
 
-    fn begin(&mut self, cx: &mut TaskContext<'_>, rival: Option<(AttemptId, Instant)>) -> TransactionEnd {
-        let overdue = rival.filter(|(_, due_at)| *due_at <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
+    fn begin(&mut self, cx: &mut TaskContext<'_>, awaited: Option<(AttemptId, Instant)>) -> TransactionEnd {
+        let overdue = awaited.filter(|(_, due_at)| *due_at <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
         let left = cx.client.deadline.since(cx.cluster.now.instant);
         let [blocking_ms, recovery_ms] = [self.blocking_timeout.min(left), left].map(|time| time.as_millis() as u64);
         let timeouts = AttemptTimeouts { blocking_ms, recovery_ms };
         let step =
             TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), overdue, timeouts };
-        self.send_to_anchor(cx, step, CommitStage::Beginning(rival))
+        self.send_to_anchor(cx, step, CommitStage::Beginning(awaited))
     }
 
     fn prepare(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId) -> TransactionEnd {
@@ -263,11 +263,11 @@ impl TwoPhaseCommit {
             (Some(RecordState::Refused(unmet)), _) if unmet.is_empty() => Some(Err(RequestError::Conflict)),
             (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
             (_, CommitStage::Closing(error)) => self.fail(cx, error),
-            (Some(RecordState::Pending { attempt, coordinator, timeouts }), CommitStage::Beginning(rival)) => {
+            (Some(RecordState::Pending { attempt, coordinator, timeouts }), CommitStage::Beginning(awaited)) => {
                 if coordinator == coordinator_number(cx) {
                     self.prepare(cx, attempt)
                 } else {
-                    self.wait_for(cx, attempt, timeouts, rival)
+                    self.wait_for(cx, attempt, timeouts, awaited)
                 }
             }
             // Another request has aborted the attempt.
