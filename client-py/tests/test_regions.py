@@ -54,6 +54,9 @@ class Regions(unittest.TestCase):
         if request.url.path == "/v1/data/ap/":
             problem = {"code": "wrong_region", "detail": "", "regions": ["ap"], "addresses": ["ap1:7400"]}
             return httpx.Response(421, json=problem, headers={**headers, "Content-Type": "application/problem+json"})
+        if request.url.path.endswith("/collections"):
+            self.sent.append(request)
+            return httpx.Response(200, json={"collections": [], "complete": True}, headers=headers)
         if not request.url.path.startswith(("/v1/data", "/v1/query")):
             settings = {"n": 3, "r": 2, "w": 2, "conflict": "siblings", "layout": "key", "quorum": "strict", "ttl": None, **self.settings}
             # A keyspace with the name of a region is confined to it.
@@ -182,7 +185,8 @@ class Regions(unittest.TestCase):
         client.put("app/k", 1, level="each")
         client.scan_page("app", level="each")
         client.find_page("app", level="each")
-        self.assertEqual([request.url.params["level"] for request in self.sent], ["each"] * 4)
+        client.collections("app", level="each")
+        self.assertEqual([request.url.params["level"] for request in self.sent], ["each"] * 5)
 
     def test_the_first_request_and_each_item_of_a_batch_stay_in_their_area(self) -> None:
         self.connect().get("eu/k")

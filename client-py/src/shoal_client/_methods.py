@@ -281,13 +281,15 @@ class Methods(Queries, Groups):
         return self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline(), lambda listed: each(listed, Keyspace.of))
 
     @method
-    def collections(self, keyspace: str, *, below: str | None = None, prefix: str | None = None) -> Call[list[CollectionSize]]:
+    def collections(
+        self, keyspace: str, *, below: str | None = None, prefix: str | None = None, level: Level | None = None
+    ) -> Call[list[CollectionSize]]:
         """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content.
 
         `below` restricts the list to that collection and those below it, and needs only the right to read these.
         """
         name = Address.path_of(Address(keyspace))
-        parameters: Json = {"below": below, "prefix": prefix, "limit": 1000}
+        parameters: Json = {"below": below, "prefix": prefix, "level": level, "limit": 1000}
 
         def read(page: Json) -> tuple[list[CollectionSize], bool, str | None]:
             return each(page["collections"], CollectionSize.of), page["complete"], page.get("cursor")

@@ -1,7 +1,7 @@
 // Queries of a collection together with all collections below it. Guide: docs/subtrees.md.
 
 import type { AggregateQuery, Aggregates, Live, Query, SelectQuery, Shoal, ShoalError } from './index.js';
-import type { CallOptions, Document, LevelOptions, Page, Projection } from './server.js';
+import type { Document, LevelOptions, Page, Projection } from './server.js';
 
 /**
  * Returns the subtree of `keyspace/collection`: `docs/site:1` has `site:1` and `site:1:ada`, but not `site:10`. Equal arguments give
@@ -18,7 +18,7 @@ export interface Subtree<T = unknown> {
   count(query?: Query<T>, options?: LevelOptions): Promise<number>;
   aggregate(query: AggregateQuery<T>, options?: LevelOptions): Promise<Aggregates>;
   /** Returns the names of the collections that have content, in the order of their bytes. Leaves out names that are not UTF-8. */
-  collections(options?: CallOptions): Promise<string[]>;
+  collections(options?: LevelOptions): Promise<string[]>;
   live(query: SelectQuery<T>): Live<SubtreeRows<Projection<T>>>;
   /**
    * Follows the rows of `find` while it has a subscriber. The query runs again after changes, at most once a second. Equal queries give

@@ -79,6 +79,7 @@ class Subtree {
     const [keyspace, root] = this.#address;
     const { guard } = pageWrites(this.#db.http);
     const query = new URLSearchParams({ below: root, sorted: true, limit: NAMES_COUNT });
+    if (options?.level) query.set('level', options.level);
     for (const names = []; ; ) {
       const path = `keyspaces/${encodeURIComponent(keyspace)}/collections?${query}`;
       const { body } = await transportOf(this.#db).send('GET', path, { ...options, keyspace, guard });

@@ -109,9 +109,9 @@ export class Queries extends Groups {
   }
 
   async collections(keyspace, options) {
-    const { prefix, below } = only(options, 'prefix below');
+    const { prefix, below, level } = only(options, 'prefix below level');
     const scope = { keyspaces: [keyspace], prefixes: [`${atOf([keyspace])}/`], guard: this.#keys.own.guard };
-    const request = { path: pathOf('keyspaces', keyspace, 'collections'), parameters: { prefix, below, limit: ROWS_MAX }, ...scope };
+    const request = { path: pathOf('keyspaces', keyspace, 'collections'), parameters: { prefix, below, level, limit: ROWS_MAX }, ...scope };
     const pages = [];
     for await (const page of responses(this.#transport, request, 'collections', options)) pages.push(page);
     const weak = pages.some(({ complete }) => !complete);

@@ -193,7 +193,7 @@ export class Transport {
     }
     const usual = {
       timeout_ms: /^(data|query|batch|transaction)\b/.test(path) ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
-      level: /^(data|query|batch)\b/.test(path) ? this.#options.level : null,
+      level: /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path) ? this.#options.level : null,
     };
     const url = urlOf(node, request, usual);
 

@@ -167,7 +167,7 @@ export class Client implements AsyncDisposable {
   /** Lists the keyspaces. Their settings have the names of the JSON API. */
   keyspaces(options?: CallOptions): Promise<{ readonly name: string; readonly settings: { readonly [name: string]: Json } }[]>;
   /** Lists the collections, or those at and `below` one, in no particular order. The nodes read all their content. */
-  collections(keyspace: string, options?: CallOptions & { prefix?: string; below?: string }): Promise<CollectionSize[]>;
+  collections(keyspace: string, options?: LevelOptions & { prefix?: string; below?: string }): Promise<CollectionSize[]>;
   /** Creates a keyspace, or fails with `keyspace_exists`. */
   createKeyspace(name: string, options: CallOptions & KeyspaceSettings): Promise<void>;
   /** Removes a keyspace with all its data. */

@@ -48,6 +48,7 @@ await fill(['-', '2', '2:ada', ';'], 200);
 test('counts, lists and cursors have the subtree and nothing else', async () => {
   assert.equal(await all.count({ where: { state: 'open' } }), COUNT / 2);
   assert.deepEqual(await all.collections(), INSIDE.map((suffix) => root + suffix));
+  await assert.rejects(all.collections({ level: 'all' }), { code: 'bad_request' });
   const listed = await cluster.run(['ls', path, '--below', '--json']);
   assert.deepEqual(listed.split('\n').map((line) => JSON.parse(line).keys), INSIDE.map(() => COUNT / INSIDE.length));
   assert.equal(await cluster.run(['count', `${path}:ada`, '--below']), `${(2 * COUNT) / INSIDE.length}`);

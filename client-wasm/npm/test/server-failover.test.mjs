@@ -67,6 +67,15 @@ test('files and listings of collections show the own writes in another region', 
   await assert.rejects(world.run(world.shoal.collections('k')), { code: 'stale' });
 });
 
+test('a listing of collections has the level of its call, or else that of the client', async (t) => {
+  const world = start(t, {}, { level: 'global' });
+  const levels = [];
+  world.eu1 = (_, level) => (levels.push(level), { collections: [], complete: true, layout: 'collection', regions: ['eu', 'us'] });
+  await world.shoal.collections('k');
+  await world.shoal.collections('k', { level: 'each' });
+  assert.deepEqual(levels.slice(-2), ['global', 'each']);
+});
+
 test('another region is read at `each` until forgotten writes are old', async (t) => {
   const world = start(t);
   world.eu1 = (path) => (path === 'batch' ? Array(1000).fill({ acks: 2, fallbacks: 0, context: 'written' }) : undefined);
