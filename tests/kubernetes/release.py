@@ -110,6 +110,15 @@ class Release:
         self.apply(*values)
         self.until_rolled_out()
 
+    def install_region(self, region):
+        """Installs a second release, `shoal-REGION`, whose three nodes join those of this one."""
+        for number in range(4, 6):
+            self.create_volume(number)
+        seeds = ",".join(f"shoal-{number}.shoal-ring.{self.namespace}.svc.cluster.local:7400" for number in range(2))
+        values = [*self.values, "secretName=shoal", f"region={region}", f"join={{{seeds}}}"]
+        run("helm", "install", "-n", self.namespace, f"shoal-{region}", CHART, "--set", ",".join(values))
+        self.kubectl("rollout", "status", f"statefulset/shoal-{region}")
+
     def until_rolled_out(self):
         self.kubectl("rollout", "status", "statefulset/shoal")
         count = self.get("statefulset/shoal")["spec"]["replicas"]
@@ -140,8 +149,8 @@ class Release:
         assert values, f"no metric {name}"
         return values
 
-    def keys(self, *options):
-        return {json.loads(line)["key"] for line in self.shoal("export", "app", *options).splitlines()}
+    def keys(self, pod="shoal-0"):
+        return {json.loads(line)["key"] for line in self.shoal("export", "app", pod=pod).splitlines()}
 
     def owners(self):
         """Returns the zone of each member that is to hold partitions."""

@@ -155,6 +155,15 @@ class Cluster(unittest.TestCase):
         self.after_probes("shoal-0", 5)
         self.assertEqual([key for key in keys if release.request("shoal", "GET", f"/v1/data/app/{key}?r=1")[0] != 200], [])
 
+    def test_a_release_in_a_second_region_gets_all_data_and_serves_it_without_the_first(self):
+        release = self.install("region=eu")
+        keys = self.fill()
+        release.install_region("us")
+        release.shoal("region", "add", "us", "--wait")
+        release.kubectl("scale", "statefulset/shoal", "--replicas=0")
+        until("the end of eu", lambda: len(release.pods()), 3)
+        self.assertEqual(release.keys(pod="shoal-us-0"), keys)
+
     def test_https_works_under_all_names_and_hosts_can_be_zones(self):
         release = self.install("failureDomain=host")
         self.assertEqual(list(release.owners().values()), ["machine"] * 3)
