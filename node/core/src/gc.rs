@@ -35,9 +35,9 @@ use self::record::Record;
 pub use self::record::RecordError;
 use self::settling::Settling;
 pub(crate) use self::view::{GcView, StoreReadiness};
-use shoal_storage::rules::Rule;
 
 use crate::cluster::metadata::Stability;
+use crate::rules::Rule;
 
 /// The settings of tombstone GC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,4 +17,5 @@ mod quorum;
 pub mod repair;
 pub mod replica;
 mod report;
+pub mod rules;
 mod task;

@@ -35,7 +35,6 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use self::anti_entropy::exchange::{Exchange, PartitionStates};
 use self::anti_entropy::schedule::Schedule;
@@ -46,6 +45,7 @@ use self::monitor::Monitor;
 use self::rate_limit::RateLimit;
 use self::regions::RegionRepair;
 use self::scrub::Scrub;
+use crate::rules::Rule;
 
 pub use self::anti_entropy::schedule::Clean;
 pub use self::anti_entropy::serve::{RowServer, ServeEffect, Shown};

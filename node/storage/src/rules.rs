@@ -1,178 +1,28 @@
-//! Safety rules for rebalancing between layouts, for tombstone GC and for conditional writes, each of which a test can
-//! switch off.
+//! The safety rules of a store, each of which a test can switch off.
 //!
 //! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break one
-//! rule for its thread, which is enough because one thread runs a whole simulated history. In a release
-//! build the check is compiled away.
-//! Source: docs/design/layouts.md#rebalancing, docs/design/tombstone-gc.md,
-//! docs/design/conditional-writes.md#rules.
+//! rule for its thread. In a release build the check is compiled away. The rules of the rest of a
+//! node are in `shoal_core::rules`, so that a new one does not compile this crate again.
+//! Source: docs/design/storage.md, docs/design/repair.md, docs/design/tombstone-gc.md.
 //! Invariant: only tests break rules.
 
 use std::cell::Cell;
 
-/// A rule that can be broken.
+/// A rule of the store that can be broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
-    /// A request needs a quorum in each active layout, by that layout's own R and W.
-    EveryQuorum,
-    /// P: a node that takes over a partition has pulled it from N - W + 1 old holders.
-    PullsFromEnough,
-    /// A partition is pulled only from fenced holders.
-    PullsFromFenced,
-    /// A partition is not pulled from a node that is itself catching up.
-    PullsFromSynced,
-    /// F: this many old holders know the successor before a layout is retired.
-    Fences,
-    /// S: this many new holders have all data before a layout is retired.
-    Syncs,
-    /// A member counts as synced from the start only under layouts that name its current store.
-    NamedStore,
-    /// A node that lost a partition pulls it from N - W + 1 others.
-    RecoversFromEnough,
-    /// A node that is catching up never responds that a key is absent.
-    NeverAbsent,
-    /// A former owner keeps a partition while any active layout lists it as a holder.
-    PastOwner,
-    /// Every node that receives a partition has pulled it before the older layout is retired.
-    EveryReceiver,
-    /// A former owner hands a partition over to every owner before it drops it.
-    EveryOwner,
-    /// A former owner ends its anti-entropy exchanges of a partition when it drops the partition.
-    CopiesNothingBack,
-    /// All members of a first layout vote for it.
-    AllVote,
-    /// A step of the clocks is trusted only when it has lasted.
-    StepsAreDoubted,
-    /// The last day of an actor follows from the trusted time.
-    ActorsEndByTrustedTime,
-    /// No value gets a lifetime while the clocks are far from the trusted time.
-    LifetimesNeedTrust,
-    /// A replica refuses a value that an older one would hide by its date.
-    PutsWin,
-    /// A node that has just rejoined the others does not rely on the dates that it holds.
-    RejoinersCheckDates,
-    /// The reads of a backup include each replica whose feed position it notes.
-    BackupReadsArePinned,
-    /// A feed position counts only in its own store, and with its refill count.
-    PositionsNameTheirStores,
-    /// An incremental backup needs the feeds of a read quorum in each active layout.
-    FeedsNeedQuorum,
-    /// A reset by a context is refused if it may take later additions.
-    ResetsAreExact,
-    /// The writes of an actor that has ended are refused.
-    ActorsEnd,
-    /// A store closes a day only when it has delivered its hints.
-    HintsFirst,
-    /// A day is closed only when past owners have handed their partitions over.
-    LeftoversFirst,
-    /// A store settles a day only when it has run anti-entropy on its partitions with the other holders in the round.
-    SettlesByAntiEntropy,
-    /// A round has all members, also those that cannot be reached.
-    AllMembersSettle,
-    /// A data directory that has missed a horizon shows no row, and is set aside.
-    OutdatedIsSetAside,
-    /// Damaged files stay in place until enough other holders are complete to catch up from.
-    DamageAwaitsHolders,
+pub enum StorageRule {
     /// A row stays until the actors that have removed its content have ended.
     RemoversEnd,
-    /// A write is refused if it has a floor on a day that is not over for its replica.
-    FloorsAreKnown,
     /// The hash of a range covers both of its bounds.
     HashesCoverBounds,
     /// A page covers all of its spans, also by a range that begins before one.
     PagesCoverSpans,
     /// A cut has what the memtables held when it was requested.
     CutsFlush,
-    /// A day is settled only by walks whose first cut came after all stores had closed it.
-    SettlesByLaterWalks,
-    /// A pull is done only by a walk whose first cut came after the pull was wanted.
-    PullsByLaterWalks,
-    /// A past owner drops a partition only after a walk whose first cut came after its last write.
-    HandsOverByLaterWalks,
-    /// A walk continues only with the process and the store that made its first cut.
-    WalksBelongToStores,
-    /// A walk is clean only if the peer has synced what it was sent.
-    PushesAreSynced,
     /// A page says so if one of its ranges fails its check.
     DamageProvesNoAbsence,
-    /// A walk begins again when this node loses rows of its partition.
-    LossesHereEndWalks,
-    /// The same for the peer.
-    LossesThereEndWalks,
-    /// A walk begins again at a new horizon.
-    HorizonsEndWalks,
-    /// A replica accepts no ballot of an epoch before the one that it has promised.
-    PromisesAreKept,
-    /// A replica promises each epoch once.
-    EpochsAreUnique,
-    /// A replica that is catching up does not vote.
-    VotesNeedMemory,
     /// A store whose write-ahead log ends before the epoch in its meta file continues as a new incarnation.
     WalEndIsRecorded,
-    /// A node remembers across a restart how far the stores of other nodes were synced.
-    PositionsAreStored,
-    /// A process mints under other actors than the processes before it.
-    ActorsAreNew,
-    /// Until its data directory is confirmed, a node serves only relaxed requests.
-    StrictNeedsConfirmation,
-    /// If a majority of a partition's replicas has lost its votes, no layout names the new stores before an operator agrees.
-    LostVotesNeedConsent,
-    /// A replica that has promised a later epoch does not vouch for its state in a read.
-    CopiesAreNoVotes,
-    /// A read shows only a state that a majority vouches for.
-    ReadsNeedVotes,
-    /// The vote of a store that was replaced since does not count.
-    ReplacedStoresDoNotVote,
-    /// A write that finds its stored result is not made again.
-    StoredResultsAreRead,
-    /// A refused write gets a stored result, too.
-    RefusalsAreStored,
-    /// A write is not made if its stored result may have been dropped.
-    DroppedResultsCount,
-    /// The age of a lease counts from its latest renewal.
-    RenewalsResetAges,
-    /// A change that would leave a group without an admin is refused.
-    OneAdminStays,
-    /// The proposer checks the caller's role in the state that it changes.
-    ProposersCheckRoles,
-    /// The invitations of a former admin end.
-    InvitationsEndWithAdmins,
-    /// The removal of a member ends the invitations that demand no address.
-    RemovalsEndLinks,
-    /// The right `create` changes no key that exists.
-    CreatesNeedAbsentKeys,
-    /// A write under `fields=` removes no field that is not listed.
-    UnlistedFieldsStay,
-    /// An invitation admits one user, once.
-    InvitationsAreUsedUp,
-    /// An invitation admits no user after its end.
-    InvitationsExpire,
-    /// An invitation with an e-mail address admits only a user with that verified address.
-    InvitationsCheckAddresses,
-    /// A request that changes no group is proposed only for an admin.
-    OutsidersWriteNothing,
-    /// A user's row names a group before the group names the user.
-    UserRowsComeFirst,
-    /// A user's row keeps a group for an hour, even if the group denies the user.
-    RecentNotesStay,
-    /// A cached group allows nothing after its lifetime.
-    CachedGroupsExpire,
-    /// That lifetime begins with the start of the read.
-    GroupsAgeFromStartOfRead,
-    /// It passes although the wall clock is set back.
-    GroupsAgeByMonotonicClock,
-    /// It passes although the machine is suspended.
-    GroupsAgeByWallClock,
-    /// A group denies a request only by a read that began after the request arrived.
-    DenialsNeedLaterReads,
-    /// A group that cannot be read is not taken for absent.
-    FailedReadsDenyNothing,
-    /// A request waits behind the earlier ones of its tenant for the same group.
-    GatedRequestsKeepOrder,
-    /// The response to a read is checked against its group before it leaves.
-    ResponsesAreCheckedAgain,
-    /// A watch is checked against its group while it waits.
-    IdleWatchesAreChecked,
     /// A key is absent only if the keys of its neighbors are intact.
     KeysAreVerified,
     /// A flush records its progress only when every rows file has its part.
@@ -187,261 +37,15 @@ pub enum Rule {
     IndexesAreBuilt,
     /// A range in quarantine equals nothing, and proves no absence.
     QuarantineEqualsNothing,
-    /// A quarantine ends only when its ranges were pulled from enough other holders.
-    QuarantineAwaitsPull,
-    /// R replicas of each partition name the keys of a query by index.
-    QuorumNamesKeys,
-    /// A replica that is catching up names no keys.
-    CaughtUpNamesKeys,
-    /// A key that an index names is read from a quorum, also from replicas that did not name it.
-    NamedKeysAreRead,
-    /// The conditions of a query need only hold together for the merged row.
-    OneFieldAtReplicas,
-    /// The wild keys of every response are read.
-    WildKeysEveryResponse,
-    /// A document is returned only at its own position, whichever entry has named it.
-    OwnPositionOnly,
-    /// A page goes no further than all its replicas have come.
-    PageWaitsForAllLists,
-    /// A cursor tells apart the rows with equal terms.
-    CursorHasKey,
-    /// A write under an index of merged values ends with a read that repairs its replicas.
-    WritesEndWithRepair,
-    /// An index lists merged values only after anti-entropy has repaired the earlier writes.
-    EarlierWritesAreRepaired,
-    /// A listing of keys reads each row on which replicas differ.
-    DifferingSummariesAreRead,
-    /// One lookup covers only partitions that have the same replicas, and a node refuses it unless it holds them all.
-    EachPartitionHasQuorum,
-    /// The matches that one replica finds in a range count only if the others have the same digest of it.
-    RangesAreCompared,
-    /// A `local` quorum counts only the replicas of one region.
-    OwnSetCounts,
-    /// A layout that lacks the coordinator's region still needs a quorum.
-    LayoutsWithoutOwnRegionCount,
-    /// A coordinator outside of an area uses its first region, not the nearest.
-    OutsidersUseFirstRegion,
-    /// `global` includes the coordinator's replica set.
-    GlobalHasOwnSet,
-    /// A fallback is in the region of its primary.
-    FallbacksStayInRegion,
-    /// A read asks other regions for the events of `min_ctx` that its own lacks.
-    ContextsCrossRegions,
-    /// With several regions, a read responds only when W replicas of its own have the events of `min_ctx`.
-    FetchedWritesAreSynced,
-    /// A relayed write under an index of merged values ends with a read that repairs its replica set.
-    RelaysEndWithRepair,
-    /// A query that reads several regions uses no index of merged values.
-    MergedIndexesServeOneRegion,
-    /// A node outside of a confined area refuses requests for its data.
-    OutsidersRefuseConfined,
-    /// When an area changes, a new region pulls from every old one.
-    PullsFromAllRegions,
-    /// When an area changes, the regions that stay pull, too.
-    StayingRegionsPull,
-    /// When an area changes, S holders of every new region are synced.
-    AllRegionsSync,
-    /// A change of nodes needs no fences in the replica sets of other regions.
-    OnlyMovingSetsFence,
-    /// A wiped store pulls from P holders of its own region.
-    CatchesUpInRegion,
-    /// A region that has lost most copies pulls from other regions before it serves reads.
-    RefillsFromAfar,
-    /// It pulls from every other region.
-    RefillsFromAllRegions,
-    /// It also pulls what its own holders have left.
-    RefillsWithRemains,
-    /// A store settles a day with the holders of all regions.
-    SettlesAcrossRegions,
-    /// A majority of a node's region is enough to confirm its data directory.
-    RegionConfirmsAlone,
-    /// Only members of that region count for this majority.
-    OwnRegionConfirms,
-    /// A member stays in the region in which it has joined, whatever its setting says later.
-    RegionIsFixed,
-    /// A node that drains or leaves passes its hints only to nodes of their area.
-    HintsStayInArea,
-    /// A record commits only the attempt with which it is pending.
-    CommitNeedsItsAttempt,
-    /// The intent of a pending attempt is dropped only after its record was aborted.
-    AbortsAreRecordedFirst,
-    /// An intent is applied only if its committed record lists its version.
-    RecordsNameIntents,
-    /// A resolve concerns only the intent with its version.
-    ResolvesNameIntents,
-    /// A record is finished only when all its intents are resolved.
-    RecordsOutliveIntents,
-    /// A transaction is reported as refused only when its record says so.
-    RefusalsAreRecorded,
-    /// A transaction does not begin if its record may have been dropped.
-    DroppedRecordsCount,
-    /// A check holds its key like a write.
-    ChecksLeaveIntents,
-    /// No write changes a key that has an intent.
-    WritesWaitForIntents,
-    /// No condition is judged on a key that has the intent of another attempt.
-    RefusalsWaitForIntents,
-    /// No value expires under an intent.
-    ExpiryWaitsForIntents,
-    /// A read that meets the intent of a write asks its record.
-    ReadsAskTheRecord,
-    /// A read begins again if the record no longer knows the intent.
-    ReadsLookAgain,
-    /// A snapshot needs two passes with equal versions.
-    SnapshotsReadTwice,
-    /// A key without a row has the floor as its version.
-    PurgedKeysShowTheFloor,
-    /// A commit is reported only when all its values are in their rows.
-    SuccessWaitsForResolves,
     /// Sweeps list the rows with an intent or an open record.
     SweepsFindIntents,
-    /// A store that has closed a day grants no epoch and accepts no ballot below its floor.
-    ClosedDaysTakeNoVotes,
-    /// Consistent keys are purged only below a floor that every holder has settled.
-    EveryHolderSettles,
     /// A row stays while its promise is not below the floor.
     PromisesKeepTheirRow,
     /// A row stays while one of its stamps is not from before the floor.
     StampsKeepTheirRow,
-    /// A key without a row refuses the stamps from before the floor.
-    MissingRowsRefuseOldStamps,
-    /// All votes of a poll have the same horizon.
-    PollsHaveOneHorizon,
-    /// Repair refuses the copy of a consistent key from another horizon.
-    CopiesHaveOneHorizon,
-    /// A proposer forgets its kept states at a new horizon.
-    CachesEndWithTheHorizon,
-    /// A consistent value is absent only once a majority has accepted its expiry.
-    ExpiryIsAWrite,
-    /// A scan returns a consistent row unconfirmed only if a majority vouches for it.
-    ScansNeedVotes,
-    /// A backup reads no key under the intent of a write.
-    BackupsWaitForIntents,
-    /// A backup ends only when its replicas have stored no intent after their positions.
-    BackupsEndWithoutIntents,
 }
 
-impl Rule {
-    /// The rules of conditional writes.
-    pub const CONDITIONAL: [Self; 10] = [
-        Self::PromisesAreKept,
-        Self::EpochsAreUnique,
-        Self::VotesNeedMemory,
-        Self::CopiesAreNoVotes,
-        Self::ReadsNeedVotes,
-        Self::ReplacedStoresDoNotVote,
-        Self::StoredResultsAreRead,
-        Self::RefusalsAreStored,
-        Self::DroppedResultsCount,
-        Self::RenewalsResetAges,
-    ];
-
-    /// The rules of transactions.
-    pub const TRANSACTIONS: [Self; 17] = [
-        Self::CommitNeedsItsAttempt,
-        Self::AbortsAreRecordedFirst,
-        Self::RecordsNameIntents,
-        Self::ResolvesNameIntents,
-        Self::RecordsOutliveIntents,
-        Self::RefusalsAreRecorded,
-        Self::DroppedRecordsCount,
-        Self::ChecksLeaveIntents,
-        Self::WritesWaitForIntents,
-        Self::RefusalsWaitForIntents,
-        Self::ExpiryWaitsForIntents,
-        Self::ReadsAskTheRecord,
-        Self::ReadsLookAgain,
-        Self::SnapshotsReadTwice,
-        Self::PurgedKeysShowTheFloor,
-        Self::SuccessWaitsForResolves,
-        Self::SweepsFindIntents,
-    ];
-
-    /// The rules of the purge of consistent keys.
-    pub const PURGE: [Self; 8] = [
-        Self::ClosedDaysTakeNoVotes,
-        Self::EveryHolderSettles,
-        Self::PromisesKeepTheirRow,
-        Self::StampsKeepTheirRow,
-        Self::MissingRowsRefuseOldStamps,
-        Self::PollsHaveOneHorizon,
-        Self::CopiesHaveOneHorizon,
-        Self::CachesEndWithTheHorizon,
-    ];
-
-    /// The rules of queries.
-    pub const QUERIES: [Self; 14] = [
-        Self::QuorumNamesKeys,
-        Self::CaughtUpNamesKeys,
-        Self::NamedKeysAreRead,
-        Self::OneFieldAtReplicas,
-        Self::WildKeysEveryResponse,
-        Self::OwnPositionOnly,
-        Self::PageWaitsForAllLists,
-        Self::CursorHasKey,
-        Self::EachPartitionHasQuorum,
-        Self::RangesAreCompared,
-        Self::WritesEndWithRepair,
-        Self::EarlierWritesAreRepaired,
-        Self::DifferingSummariesAreRead,
-        Self::IndexesAreBuilt,
-    ];
-
-    /// The rules of regions.
-    pub const REGIONS: [Self; 23] = [
-        Self::OwnSetCounts,
-        Self::LayoutsWithoutOwnRegionCount,
-        Self::OutsidersUseFirstRegion,
-        Self::GlobalHasOwnSet,
-        Self::FallbacksStayInRegion,
-        Self::ContextsCrossRegions,
-        Self::FetchedWritesAreSynced,
-        Self::RelaysEndWithRepair,
-        Self::MergedIndexesServeOneRegion,
-        Self::OutsidersRefuseConfined,
-        Self::PullsFromAllRegions,
-        Self::StayingRegionsPull,
-        Self::AllRegionsSync,
-        Self::OnlyMovingSetsFence,
-        Self::CatchesUpInRegion,
-        Self::RefillsFromAfar,
-        Self::RefillsFromAllRegions,
-        Self::RefillsWithRemains,
-        Self::SettlesAcrossRegions,
-        Self::RegionConfirmsAlone,
-        Self::OwnRegionConfirms,
-        Self::RegionIsFixed,
-        Self::HintsStayInArea,
-    ];
-
-    /// The rules of tombstone GC.
-    pub const GC: [Self; 8] = [
-        Self::ActorsEnd,
-        Self::HintsFirst,
-        Self::LeftoversFirst,
-        Self::SettlesByAntiEntropy,
-        Self::AllMembersSettle,
-        Self::OutdatedIsSetAside,
-        Self::RemoversEnd,
-        Self::FloorsAreKnown,
-    ];
-    /// The rules of rebalancing and of formation.
-    pub const LAYOUTS: [Self; 13] = [
-        Self::EveryQuorum,
-        Self::PullsFromEnough,
-        Self::PullsFromFenced,
-        Self::PullsFromSynced,
-        Self::Fences,
-        Self::Syncs,
-        Self::NamedStore,
-        Self::RecoversFromEnough,
-        Self::NeverAbsent,
-        Self::PastOwner,
-        Self::EveryReceiver,
-        Self::EveryOwner,
-        Self::AllVote,
-    ];
-
+impl StorageRule {
     /// Returns whether a test has broken this rule.
     #[inline]
     #[must_use]
@@ -449,7 +53,7 @@ impl Rule {
         cfg!(debug_assertions) && BROKEN.get() == Some(self)
     }
 
-    /// Breaks this rule and no other for the nodes that this thread runs; `None` restores all.
+    /// Breaks this rule and no other for the stores that this thread runs; `None` restores all.
     ///
     /// # Panics
     /// If a rule is given in a build without debug assertions.
@@ -460,5 +64,5 @@ impl Rule {
 }
 
 thread_local! {
-    static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
+    static BROKEN: Cell<Option<StorageRule>> = const { Cell::new(None) };
 }

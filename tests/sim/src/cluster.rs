@@ -49,8 +49,8 @@ pub mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use self::admin::Admin;
 use self::browsers::{Backdrop, Browsers};

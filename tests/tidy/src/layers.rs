@@ -11,6 +11,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "node/core/src/",
         &[
+            "rules",
             "admission cluster",
             "quorum",
             "task",

@@ -13,7 +13,8 @@ use shoal_protocol::group::{
 use shoal_protocol::object::Value;
 use shoal_protocol::policy::{ADMIN_ROLE, GroupId, UserId};
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
+
+use crate::rules::Rule;
 
 /// Returns the value of a row after a change.
 pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -> Result<Value, GroupRefusal> {

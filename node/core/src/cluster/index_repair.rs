@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use shoal_protocol::id::{LayoutId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::metadata::{DefinitionId, IndexEvidence};
 use super::ring::{Rings, partitions};
+use crate::rules::Rule;
 
 /// This node's anti-entropy exchanges for all pending indexes.
 #[derive(Debug, Default)]

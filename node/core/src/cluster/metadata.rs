@@ -52,7 +52,6 @@ use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
-use shoal_storage::rules::Rule;
 
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use checkpoint::MetadataBlob;
@@ -75,6 +74,7 @@ use self::intents::Intents;
 use self::joining::Joining;
 use self::parts::EncodedState;
 use self::peers::MetadataPeers;
+use crate::rules::Rule;
 
 #[derive(Clone, Debug)]
 pub struct MetadataConfig {

@@ -11,10 +11,10 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::MemberCondition;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::rebalancing::RebalancingView;
 use super::ring::partitions;
+use crate::rules::Rule;
 
 /// Why a node ends by itself.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

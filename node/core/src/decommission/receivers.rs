@@ -5,9 +5,9 @@
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Presence;
-use shoal_storage::rules::Rule;
 
 use super::{Decommission, DecommissionView};
+use crate::rules::Rule;
 
 /// The nodes that are to get the hints for a target.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -9,11 +9,11 @@
 
 use shoal_protocol::id::{LayoutId, NodeId};
 use shoal_protocol::time::{Day, Instant};
-use shoal_storage::rules::Rule;
 
 use super::record::Record;
 use super::{Effect, GcView};
 use crate::cluster::metadata::{ClusterMetadata, Stability};
+use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct Closing {

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, NodeId, Partition, ReplicationClass};
 use shoal_protocol::time::Day;
-use shoal_storage::rules::Rule;
 
 use super::GcView;
 use crate::cluster::metadata::{Horizon, RoundId};
 use crate::cluster::ring::partitions;
+use crate::rules::Rule;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Round {

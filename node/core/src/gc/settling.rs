@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::record::{Record, Settlement};
 use super::round::{Round, partitions_of};
 use super::{Effect, GcView};
+use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct Settling {

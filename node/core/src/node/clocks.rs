@@ -18,9 +18,9 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, Now, WallTime};
-use shoal_storage::rules::Rule;
 
 use self::trust::TrustedTime;
+use crate::rules::Rule;
 
 /// The clocks of this node and of all connected nodes.
 #[derive(Debug, Default)]

@@ -10,7 +10,6 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::policy::Policy;
 use shoal_protocol::time::{Calendar, Day, Instant, Now, WallTime};
-use shoal_storage::rules::Rule;
 
 use super::clocks::Clocks;
 use crate::cluster::issuers::IssuerKeys;
@@ -18,6 +17,7 @@ use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct ClusterState {

@@ -15,7 +15,6 @@ use shoal_protocol::peer::{
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::Instant;
 use shoal_storage::HintKey;
-use shoal_storage::rules::Rule;
 
 use super::clocks::ClockReport;
 use super::work::{PassedWork, StepContext, refused};
@@ -23,6 +22,7 @@ use super::{Node, PeerTag, Requester};
 use crate::cluster::directory_check::{self, Claim};
 use crate::cluster::metadata::MetadataRequest;
 use crate::replica::IncomingRequest;
+use crate::rules::Rule;
 use crate::{decommission, gc};
 
 impl Node {

@@ -7,9 +7,9 @@ use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX,
 use shoal_protocol::document::{apply_merge_patch, replaces_parent};
 use shoal_protocol::object::{ContentType, LeaseTerms, Value, Versioned};
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
 
 use crate::cluster::groups;
+use crate::rules::Rule;
 
 /// The content of a key after a write.
 pub(super) struct NextContent {

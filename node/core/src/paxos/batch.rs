@@ -12,11 +12,11 @@ use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::transaction::{StepResult, Transaction, TransactionStep, intent_wait};
-use shoal_storage::rules::Rule;
 
 use super::ledger::{Draft, Unapplied, record_in};
 use super::queue::{KeyQueue, Waiter};
 use super::{Moment, Proposer, ProposerEffect};
+use crate::rules::Rule;
 
 /// The position of a request in its batch. Requests of equal rank keep the order of their arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,9 +13,9 @@ use shoal_protocol::id::{KeyspaceId, Tenant};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
-use shoal_storage::rules::Rule;
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
+use crate::rules::Rule;
 
 /// The ages by the hash of their key. A copy also names its tenant.
 #[derive(Debug)]

@@ -16,10 +16,10 @@ use shoal_protocol::conditional::{Ballot, ConditionalWrite, Done, IdempotencyKey
 use shoal_protocol::object::{LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_protocol::transaction::IntentName;
-use shoal_storage::rules::Rule;
 
 use self::expiry::Lifetimes;
 pub(super) use self::records::{record_in, records_bytes};
+use crate::rules::Rule;
 
 /// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
 #[derive(Clone, Copy, Debug)]

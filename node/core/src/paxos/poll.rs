@@ -11,9 +11,9 @@ use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::{Violation, ensure};
-use shoal_storage::rules::Rule;
 
 use crate::quorum::{ClusterView, Tally, WriteAcks, majorities};
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct Poll {

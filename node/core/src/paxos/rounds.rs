@@ -17,7 +17,6 @@ use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
-use shoal_storage::rules::Rule;
 use shoal_storage::{LockLease, RowKey};
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
@@ -30,6 +29,7 @@ use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
 use super::{Moment, OutgoingVoteRequest, Proposer, ProposerEffect, detached};
 use crate::quorum::{PendingHandoff, VIEW_RETRY};
+use crate::rules::Rule;
 
 /// What the proposer keeps of keys between their rounds.
 #[derive(Debug)]

@@ -17,11 +17,11 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::size::keys_bytes;
 use super::tally::Tally;
 use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
+use crate::rules::Rule;
 
 /// One request for changed keys, in flight.
 #[derive(Debug)]

@@ -14,12 +14,12 @@ use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
 use shoal_storage::DroppedKeyspaces;
-use shoal_storage::rules::Rule;
 
 use super::tally::QuorumVerdict;
 use super::{Scope, Tally};
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
+use crate::rules::Rule;
 
 /// The state of this node and the cluster at one moment, as far as the coordinator needs it.
 #[derive(Clone, Copy, Debug)]

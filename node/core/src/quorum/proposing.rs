@@ -16,9 +16,9 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
 use shoal_protocol::transaction::{IntentName, StepResult, TransactionStep};
-use shoal_storage::rules::Rule;
 
 use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(crate) struct Proposing {

@@ -24,13 +24,13 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
 use shoal_storage::invariants::{Violation, ensure};
-use shoal_storage::rules::Rule;
 
 use self::blocking::BlockingRepairs;
 use self::merged::Merged;
 use super::flow_control::{MEDIUM_BYTES, SMALL_BYTES, bytes_max_for};
 use super::tally::{QuorumVerdict, Tally};
 use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, backup, validate};
+use crate::rules::Rule;
 
 /// One read in flight.
 #[derive(Debug)]

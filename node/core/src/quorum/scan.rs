@@ -34,7 +34,6 @@ use shoal_protocol::peer::{PeerResponse, RowRun};
 use shoal_protocol::query::Query;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
-use shoal_storage::rules::Rule;
 
 use self::copies::{Examiner, PageWork, RowCopies, Verdict};
 use self::plan::QueryPlan;
@@ -43,6 +42,7 @@ use self::results::Results;
 use self::selection::{IndexObstacle, Position, Selection};
 use self::walk::{ListWalk, Next};
 use super::{ClusterView, OpContext, Step};
+use crate::rules::Rule;
 
 /// One page of a scan or a query in flight.
 #[derive(Debug)]

@@ -9,11 +9,11 @@ use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::region::Level;
-use shoal_storage::rules::Rule;
 
 use super::tally::{Quorum, Tally};
 use super::{ClusterView, validate};
 use crate::cluster::ring::{Numbers, ReplicaSet, Ring};
+use crate::rules::Rule;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {

@@ -18,9 +18,9 @@ use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, DecodeError, Object};
 use shoal_protocol::time::Day;
 use shoal_protocol::transaction::{ActionKind, TransactionStep};
-use shoal_storage::rules::Rule;
 
 use super::{ClusterView, Scope};
+use crate::rules::Rule;
 
 /// Returns the keyspace with this id, if this node may coordinate requests for its data.
 pub(crate) fn keyspace<'a>(cluster: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {

@@ -34,7 +34,6 @@ use shoal_protocol::peer::{Applied, ApplyCause, PeerResponse, RelayedAck};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant};
 use shoal_storage::invariants::{Violation, ensure};
-use shoal_storage::rules::Rule;
 
 use self::acks::WriteAcks;
 use self::hint_authors::HintAuthor;
@@ -45,6 +44,7 @@ use self::sloppy_quorum::Fallbacks;
 use self::validators::Validators;
 use super::tally::{QuorumVerdict, Tally};
 use super::{ClusterView, OpContext, Scope, Step, validate};
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(crate) struct Write {

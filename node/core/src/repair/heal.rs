@@ -15,12 +15,12 @@ use shoal_protocol::id::{KeyspaceId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerResponse, PeerScan};
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 use shoal_storage::{KeySpan, Quarantine, RowKey};
 
 use super::HeldData;
 use super::range_heal::RangeHeal;
 use crate::cluster::ring::Rings;
+use crate::rules::Rule;
 
 /// The damaged rows that are being restored.
 #[derive(Debug, Default)]

@@ -5,11 +5,11 @@
 
 use shoal_protocol::backup::{FEED_KEYS_BYTES, FeedKeys, FeedQuery, PeerChanges};
 use shoal_protocol::id::{Lsn, Tenant};
-use shoal_storage::rules::Rule;
 use shoal_storage::{FeedContent, FeedId, FeedPage, FeedRequest, RepairEvent};
 
 use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect};
+use crate::rules::Rule;
 
 /// A request that waits for a page of the feed.
 #[derive(Debug)]

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, Partition};
 use shoal_protocol::time::Day;
-use shoal_storage::rules::Rule;
+
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct Minter {

@@ -15,11 +15,11 @@ use shoal_protocol::object::{BindError, Mint, Object, Operation, bind_offline, b
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_storage::RowKey;
-use shoal_storage::rules::Rule;
 
 use super::serving::{RequestContext, Unserved};
 use super::validating::is_near_limit;
 use super::{Replica, ReplicaEffect};
+use crate::rules::Rule;
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
 #[derive(Clone, Copy)]

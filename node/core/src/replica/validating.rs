@@ -11,12 +11,12 @@ use shoal_protocol::object::{Limits, Object, floors_known, validate_concurrent};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Calendar, Now, WallTime};
 use shoal_storage::RowKey;
-use shoal_storage::rules::Rule;
 
 use super::backpressure::space::{LastSpace, RowWrite};
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 use crate::cluster::quotas::Quotas;
+use crate::rules::Rule;
 
 /// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
 #[derive(Clone, Copy)]

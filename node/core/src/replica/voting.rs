@@ -9,11 +9,11 @@ use shoal_protocol::conditional::{Epoch, Standing, Vote, VoteRequest};
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Calendar;
-use shoal_storage::rules::Rule;
 use shoal_storage::{DiskSpace, RowKey};
 
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
+use crate::rules::Rule;
 
 /// Returns the vote of a replica whose object has the canonical bytes `held`, and the delta that it must store first.
 /// Each key counts as having promised the floor of the last day that is over, so that tombstone GC can settle all below it.

@@ -13,12 +13,12 @@ use shoal_protocol::conditional::Proposal;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{IntentName, RecordState, StepResult, TransactionStep, intent_patience, intent_wait};
-use shoal_storage::rules::Rule;
 
 use super::{RequestResult, TaskContext};
 use crate::quorum::OP_BYTES;
 use crate::quorum::op::Op;
 use crate::quorum::proposing::{BlockedRequest, Proposing};
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(crate) struct IntentSettling {

@@ -19,7 +19,7 @@ use crate::cell::CellPlace;
 use crate::effect::{Recovered, StoreFailure, WalRecord};
 use crate::lease::StoreLeases;
 use crate::memtable::{Delta, Memtable};
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 use crate::tree::Fanout;
 
 use super::disk::Disk;
@@ -187,7 +187,7 @@ impl<D: Disk> Engine<D> {
 
         let (wal, ReplayedWal { memtable, mut damaged_records }) =
             in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
-        if wal.epoch() < wal_epoch && !Rule::WalEndIsRecorded.is_broken() {
+        if wal.epoch() < wal_epoch && !StorageRule::WalEndIsRecorded.is_broken() {
             tracing::error!("the newest file of the write-ahead log is missing (docs/runbooks/damaged-disk.md)");
             damaged_records += 1;
         }

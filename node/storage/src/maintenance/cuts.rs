@@ -15,7 +15,7 @@ use shoal_protocol::repair::{CutId, PageRequest, Root, TreePage};
 use crate::Store;
 use crate::effect::{DiskSpace, ReadEffect, RowsEffect, StoreEffect};
 use crate::rowset::WriteVolume;
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 
 /// What anti-entropy wants of a store.
 #[derive(Clone, Debug)]
@@ -75,7 +75,9 @@ impl Store {
         match work {
             TreeTask::Cut(cut, partitions) => {
                 let mut through = Lsn::default();
-                if partitions.iter().any(|partition| self.holds_unflushed(*partition)) && !Rule::CutsFlush.is_broken() {
+                if partitions.iter().any(|partition| self.holds_unflushed(*partition))
+                    && !StorageRule::CutsFlush.is_broken()
+                {
                     through = self.flush_all(out);
                     self.memtables.freeze_behind();
                 }

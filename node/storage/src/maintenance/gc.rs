@@ -17,7 +17,7 @@ use shoal_protocol::time::Day;
 
 use crate::Store;
 use crate::effect::StoreEffect;
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 
 /// A pass, and how far it has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,11 +63,11 @@ impl Purger {
 /// Returns the horizon from which a row is removed only because a test has broken a rule; `None` while all rules hold.
 #[must_use]
 pub fn hasty_purge_day(object: &Object) -> Option<Day> {
-    if Rule::RemoversEnd.is_broken() && object.is_vacant() {
+    if StorageRule::RemoversEnd.is_broken() && object.is_vacant() {
         Some(Day::NONE)
-    } else if Rule::PromisesKeepTheirRow.is_broken() && object.has_only_ledger() {
+    } else if StorageRule::PromisesKeepTheirRow.is_broken() && object.has_only_ledger() {
         Versioned::of(object)?.object().purge_day()
-    } else if Rule::StampsKeepTheirRow.is_broken() && object.has_only_ledger() && object.purge_day().is_some() {
+    } else if StorageRule::StampsKeepTheirRow.is_broken() && object.has_only_ledger() && object.purge_day().is_some() {
         Standing::of(object.context()).promised.promise().purge_day()
     } else {
         None

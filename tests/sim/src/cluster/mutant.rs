@@ -3,7 +3,7 @@
 
 use std::str::FromStr;
 
-use shoal_storage::rules::Rule;
+use shoal_core::rules::Rule;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {

@@ -15,6 +15,7 @@ use shoal_core::paxos::{
     OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput, StoredResultLimits,
 };
 use shoal_core::replica::vote;
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::conditional::{Proposal, VoteRequest, Voted};
@@ -24,7 +25,6 @@ use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Object, Versioned};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_protocol::time::{Calendar, Instant};
-use shoal_storage::rules::Rule;
 
 use super::callers::Callers;
 use super::history::Response;

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use shoal_core::repair::{RepairConfig, RepairInput};
+use shoal_core::rules::Rule;
 use shoal_protocol::id::{KeyspaceId, NodeId};
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Day;
-use shoal_storage::rules::Rule;
 use shoal_storage::{Fanout, RowKey};
 
 use super::{KEYSPACES, Replicas, WalkSettings, keys, value};

@@ -1,8 +1,8 @@
 //! Mutants of the rules for wrong clocks, blind puts and resets, in mixed histories.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::{Options, run};
-use shoal_storage::rules::Rule;
 
 #[test]
 fn each_broken_rule_for_wrong_clocks_is_seen() {

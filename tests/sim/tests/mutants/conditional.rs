@@ -1,7 +1,7 @@
 //! Mutants of Paxos, in the model of conditional writes.
 
+use shoal_core::rules::Rule;
 use shoal_sim::conditional::model;
-use shoal_storage::rules::Rule;
 
 #[test]
 fn the_checker_sees_each_broken_rule() {

@@ -1,8 +1,8 @@
 //! One mutant for each checker of the histories of documents. `sim/queries.rs` has a script for each rule of queries.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::{Options, run};
-use shoal_storage::rules::Rule;
 
 fn is_seen(mutant: Mutant, fault: &str) {
     let options = Options { documents: true, mutant: Some(mutant), ..Options::default() };

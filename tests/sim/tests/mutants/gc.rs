@@ -1,9 +1,10 @@
 //! Mutants of tombstone garbage collection, in the model and in simulated clusters.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::days::model;
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 
 #[test]
 fn the_ledger_sees_each_mutant_of_the_model() {
@@ -27,7 +28,7 @@ fn accepting_the_writes_of_ended_actors_is_seen() {
 
 #[test]
 fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
-    is_seen(Rule::RemoversEnd);
+    is_seen(Rule::Storage(StorageRule::RemoversEnd));
 }
 
 #[test]

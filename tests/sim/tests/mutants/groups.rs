@@ -1,7 +1,7 @@
 //! One mutant for each checker of the histories of groups. `sim/groups.rs` has a script for each rule of groups.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::teams::churn;
-use shoal_storage::rules::Rule;
 
 #[test]
 fn wrong_verdicts_of_groups_are_seen() {

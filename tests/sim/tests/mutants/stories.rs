@@ -1,9 +1,9 @@
 //! Mutants of layouts and membership, each in the story that needs its rule.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::stories::STORIES;
 use shoal_sim::cluster::{Options, run};
-use shoal_storage::rules::Rule;
 
 /// Checks that the mutant breaks the story with at least one of `MUTANT_SEEDS` seeds.
 fn is_seen(mutant: Mutant, name: &str) {

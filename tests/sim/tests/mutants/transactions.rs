@@ -1,15 +1,16 @@
 //! One mutant for each checker of the histories of transactions. `sim/transactions.rs` has the scripts for their rules.
 
+use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::{Options, run};
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 
 #[test]
 fn a_lost_write_a_second_outcome_and_a_left_intent_are_seen() {
     for (rule, words) in [
         (Rule::WritesWaitForIntents, "no order explains"),
         (Rule::RefusalsAreRecorded, "second or incomplete outcome"),
-        (Rule::SweepsFindIntents, "recovery:"),
+        (Rule::Storage(StorageRule::SweepsFindIntents), "recovery:"),
     ] {
         let options = Options { transactions: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
         crate::search(rule, 100, |seed| run(seed, options).findings.iter().any(|finding| finding.contains(words)));

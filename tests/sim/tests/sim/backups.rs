@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use shoal_core::gc::GcConfig;
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::{BackupRequest, ChangedKeys, FeedPosition, ListChanges};
 use shoal_protocol::causality::Dot;
@@ -19,7 +20,6 @@ use shoal_protocol::time::{Hlc, WallTime};
 use shoal_sim::cluster::faults::Act::{self, Boot, Crash, Hush, Wipe};
 use shoal_sim::cluster::faults::Talk;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 /// A cluster, and the backups of partition 0 of one keyspace.
 struct BackedUp {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const ALL: &[usize] = &[0, 1, 2];

@@ -4,6 +4,7 @@
 
 mod stores;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
@@ -12,7 +13,7 @@ use shoal_sim::cluster::faults::Talk;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_storage::RowKey;
 use shoal_storage::engine::Disk;
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 
 use crate::lost_votes::needs;
 
@@ -90,7 +91,9 @@ fn lose(stage: &mut Stage, node: usize, key: &RowKey, loss: Loss) {
 #[test]
 fn a_vote_does_not_take_a_damaged_key_for_absent() {
     let start = [Hush(1, Talk::Repair), Boot(0), Boot(1)];
-    needs(Rule::KeysAreVerified, None, || Sequence::with(Loss::FlippedKey).after(&start).next(0, 0));
+    needs(Rule::Storage(StorageRule::KeysAreVerified), None, || {
+        Sequence::with(Loss::FlippedKey).after(&start).next(0, 0)
+    });
 }
 
 #[test]
@@ -100,7 +103,7 @@ fn a_damaged_range_does_not_vote_before_it_was_pulled_from_enough_holders() {
 
 #[test]
 fn a_split_does_not_hide_a_lost_row() {
-    needs(Rule::SplitsAreChecked, None, || {
+    needs(Rule::Storage(StorageRule::SplitsAreChecked), None, || {
         let mut sequence = Sequence::with(Loss::Row);
         let core = sequence.after(&[Hush(1, Talk::Repair), Boot(0), Boot(1)]).core;
         let partition = |key| row_key(core, CONSISTENT.class, key).partition();
@@ -113,7 +116,7 @@ fn a_split_does_not_hide_a_lost_row() {
 
 #[test]
 fn a_new_disk_does_not_catch_up_from_a_range_in_quarantine() {
-    needs(Rule::QuarantineEqualsNothing, None, || {
+    needs(Rule::Storage(StorageRule::QuarantineEqualsNothing), None, || {
         // Node 1 has not reached enough holders when it has to serve the pull.
         Sequence::with(Loss::Row).after(&[Boot(0), Boot(1)]).after(&[Wipe(2), Boot(2)]).after(&[]).next(0, 0)
     });

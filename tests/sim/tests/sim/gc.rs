@@ -11,6 +11,7 @@ mod year;
 use std::ops::Range;
 
 use shoal_core::gc::GcConfig;
+use shoal_core::rules::Rule;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::healing::AwaitedMember;
 use shoal_protocol::id::{Actor, KeyspaceId};
@@ -20,7 +21,6 @@ use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::days::model;
-use shoal_storage::rules::Rule;
 use shoal_testkit::tier;
 
 const DAY_S: u64 = 5;

@@ -6,6 +6,7 @@ mod transactions;
 
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
 use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
@@ -18,7 +19,6 @@ use shoal_sim::cluster::teams::{
     ADA, BOB, EVE, OPERATOR, TeamResponse, Teams, about_groups, change, churn, invitation, read, user_id, write,
 };
 use shoal_sim::cluster::world::client_clock;
-use shoal_storage::rules::Rule;
 
 type Checked = Result<(), String>;
 

@@ -3,13 +3,14 @@
 //! In each test, nodes 1 and 2 give out the first number of some sequences while node 0 is down.
 
 use shoal_core::gc::GcConfig;
+use shoal_core::rules::Rule;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_sim::cluster::faults::Act::{self, Boot, Crash, DeclareSnapshot, LoseWal, Mount, Snapshot, Unmount, Wipe};
 use shoal_sim::cluster::faults::Talk;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 
 struct Sequences {
     stage: Stage,
@@ -121,7 +122,9 @@ fn a_disk_that_returns_damaged_recovers_no_votes() {
 
 #[test]
 fn a_node_without_its_wal_does_not_vote() {
-    needs(Rule::WalEndIsRecorded, None, || Sequences::begun().after(&[Crash(2), LoseWal(1), Boot(0), Boot(1)]).next(0));
+    needs(Rule::Storage(StorageRule::WalEndIsRecorded), None, || {
+        Sequences::begun().after(&[Crash(2), LoseWal(1), Boot(0), Boot(1)]).next(0)
+    });
 }
 
 #[test]

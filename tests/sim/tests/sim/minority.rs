@@ -1,5 +1,6 @@
 //! Nodes without a majority take weak and sloppy writes, also after a restart. All times are virtual.
 
+use shoal_core::rules::Rule;
 use shoal_protocol::client::{DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode};
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
@@ -7,7 +8,6 @@ use shoal_protocol::object::{Conflict, Operation, Patch, Value, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::Act::{self, Boot, Crash, Mount, Snapshot};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 const ADD: Operation = Operation::CounterAdd { by: 1 };
 const RESTART: &[Act] = &[Crash(0), Boot(0)];

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
@@ -19,7 +20,6 @@ use shoal_protocol::region::Level;
 use shoal_protocol::time::Hlc;
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 use crate::gc::scripts;
 

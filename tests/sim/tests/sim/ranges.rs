@@ -1,12 +1,12 @@
 //! Ranges and listings of keys on whole nodes.
 
 use bytes::Bytes;
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceLayout, KeyspaceSpec, Operate, Scan, ScanScope};
 use shoal_protocol::object::Operation;
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 /// Returns the keys of all pages. Each page comes from another node.
 fn keys(stage: &mut Stage, mut scan: Scan) -> Vec<Bytes> {

@@ -5,7 +5,7 @@ mod moves;
 mod promises;
 mod repair;
 
-use shoal_storage::rules::Rule;
+use shoal_core::rules::Rule;
 use shoal_testkit::tier;
 
 /// Checks that a script comes out right with all rules. The release tier also checks that it is wrong without `rule`.

@@ -7,13 +7,14 @@ mod accounts;
 
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::conditional::{Change, Condition, Proposal};
 use shoal_protocol::object::Value;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::transaction::{ActionKind, PreparedKey, TransactionStep};
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::{Options, run};
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 use shoal_testkit::tier;
 
 use self::accounts::{A, Accounts, B, ScriptedAttempt, balance_in, outcome_in};
@@ -268,7 +269,7 @@ fn a_value_that_a_read_has_found_expired_is_gone_from_its_row() {
 
 #[test]
 fn a_committed_transaction_is_completed_and_a_late_intent_dropped_without_any_request() {
-    needs(Rule::SweepsFindIntents, |accounts| {
+    needs(Rule::Storage(StorageRule::SweepsFindIntents), |accounts| {
         let (attempt, _) = commit_deposits(accounts);
         accounts.prepare(attempt, A, ActionKind::Write(DEPOSIT));
         // No proposer remembers the keys.

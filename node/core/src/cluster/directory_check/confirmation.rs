@@ -10,10 +10,10 @@ use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{NodeRequest, PeerResponse, Refusal};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, CellPlace};
 
 use super::{CheckPurpose, CheckResponse, DirectoryCheck, DirectoryView, Effect};
+use crate::rules::Rule;
 
 /// The request that checks this node's data directory.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::member::EARLIER_MAX;
 use shoal_protocol::peer::{EarlierProcess, PeerResponse, ProcessSeen};
 use shoal_protocol::sorted::SortedMap;
-use shoal_storage::rules::Rule;
 
 use super::acked::Acked;
+use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct WitnessNotes {

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::layout::{Layout, StoreMark};
-use shoal_storage::rules::Rule;
 
 use super::keys::ClusterKeys;
+use crate::rules::Rule;
 
 /// Identifies a proposal: the first 64 bits of blake3 over its canonical bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,10 +9,10 @@
 
 use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{Refusal, ReplicaRequest, StoreGeneration};
-use shoal_storage::rules::Rule;
 
 use super::{Rebalancing, RebalancingView};
 use crate::cluster::ring::Ring;
+use crate::rules::Rule;
 
 impl Rebalancing {
     /// Returns whether this node has all its data, or all that was left after most holders had lost theirs.

@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
-use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, DropId};
 
 use super::{Effect, RebalancingView};
+use crate::rules::Rule;
 
 /// The partitions that this node gave away and still has rows of.
 #[derive(Debug, Default)]

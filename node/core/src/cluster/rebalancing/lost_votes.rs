@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::layout::StoreMark;
 use shoal_protocol::peer::StoreGeneration;
-use shoal_storage::rules::Rule;
 
 use super::RebalancingView;
 use super::pulls::PartitionPull;
 use crate::cluster::ring::{ReplicaSet, Rings, partitions};
+use crate::rules::Rule;
 
 /// The lost votes that no operator has accepted.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -8,12 +8,12 @@ use shoal_protocol::id::{LayoutId, NodeId, ReplicationClass};
 use shoal_protocol::layout::{Layout, NodeState, StoreMark};
 use shoal_protocol::member::Liveness;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::pulls::{PartitionPull, PullPurpose, PullSource};
 use super::{Effect, Rebalancing, RebalancingView};
 use crate::cluster::metadata::{Fenced, MetadataInput, MetadataState, Synced};
 use crate::cluster::ring::{Evidence, RebalancingStep, Ring, Rings};
+use crate::rules::Rule;
 
 impl Rebalancing {
     pub(super) fn check(&mut self, now: Instant, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {

@@ -6,11 +6,11 @@ use shoal_gossip::Gossip;
 use shoal_protocol::id::{Actor, NodeId, Partition, ReplicationClass};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_storage::is_hint_partition;
-use shoal_storage::rules::Rule;
 
 use super::pulls::{Drawbacks, PartitionPull};
 use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::ring::{ReplicaSet, Ring, Rings, partitions};
+use crate::rules::Rule;
 
 pub(crate) struct RebalancingView<'a> {
     pub(crate) me: NodeId,

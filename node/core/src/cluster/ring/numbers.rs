@@ -10,7 +10,8 @@
 //! Source: docs/design/layouts.md#quorum-numbers. Random histories fail if P, F or S is lower by 1.
 
 use shoal_protocol::id::ReplicationClass;
-use shoal_storage::rules::Rule;
+
+use crate::rules::Rule;
 
 /// Quorum numbers of one replication class in one layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,9 +15,9 @@
 use std::collections::BTreeSet;
 
 use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
-use shoal_storage::rules::Rule;
 
 use super::{ReplicaSet, Ring, partitions};
+use crate::rules::Rule;
 
 /// The rebalancing from an older layout to the target.
 #[derive(Clone, Copy, Debug)]

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, WallTime};
-use shoal_storage::rules::Rule;
 
 use super::OFF_MS;
+use crate::rules::Rule;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TrustedTime {

@@ -6,10 +6,10 @@
 use shoal_protocol::conditional::{Change, Unmet, Version};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
 
 use super::Draft;
 use crate::paxos::apply::{NextContent, apply};
+use crate::rules::Rule;
 
 /// The times by which a round treats lifetimes.
 pub(super) struct Lifetimes {

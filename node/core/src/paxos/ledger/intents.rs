@@ -9,10 +9,10 @@ use shoal_protocol::transaction::{
     ActionKind, ActionResult, AttemptId, IntentName, PendingWrite, RecordState, StepResult, TransactionStep,
     WriteIntent,
 };
-use shoal_storage::rules::Rule;
 
 use super::{Draft, Unapplied};
 use crate::paxos::detached;
+use crate::rules::Rule;
 
 impl Draft {
     /// Applies a step of the transaction with this idempotency key. If it `lacks_space`, it stores no new intent.

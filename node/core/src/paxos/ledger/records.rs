@@ -10,10 +10,10 @@ use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_protocol::transaction::{
     ActionResult, AttemptId, PreparedKey, RecordState, StepResult, TransactionRecord, UnmetAction,
 };
-use shoal_storage::rules::Rule;
 
 use super::{Draft, PRESENT_MS, Unapplied};
 use crate::paxos::detached;
+use crate::rules::Rule;
 
 /// Returns the result of a step that shows the record of a transaction.
 pub(in crate::paxos) fn record_in(ledger: &Ledger, key: IdempotencyKey) -> StepResult {

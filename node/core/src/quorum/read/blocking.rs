@@ -8,12 +8,12 @@ use shoal_protocol::client::{ClientResponse, Get};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_storage::rules::Rule;
 
 use super::Read;
 use crate::quorum::scope::local_quorum;
 use crate::quorum::tally::QuorumVerdict;
 use crate::quorum::{ClusterView, OpContext, Scope, Step};
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct BlockingRepairs {

@@ -11,11 +11,11 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, FoundRow, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary};
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
 
 use super::STEP_WEIGHT_MAX;
 use super::selection::{Position, Selection};
 use crate::quorum::OpContext;
+use crate::rules::Rule;
 
 /// What the replicas of a list have at one position.
 #[derive(Debug)]

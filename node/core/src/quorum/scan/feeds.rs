@@ -13,7 +13,6 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::IndexEntry;
 use shoal_protocol::peer::{PeerResponse, RangeSummary, Refusal};
 use shoal_protocol::sorted::SortedMap;
-use shoal_storage::rules::Rule;
 
 use super::copies::Content;
 use super::lists::List;
@@ -22,6 +21,7 @@ use super::ranges::Comparison;
 use super::selection::{Position, Selection};
 use crate::cluster::ring::Numbers;
 use crate::quorum::{ClusterView, Tally};
+use crate::rules::Rule;
 
 /// The replicas of one list.
 #[derive(Debug)]

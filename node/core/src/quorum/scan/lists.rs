@@ -14,12 +14,12 @@ use shoal_protocol::index::{IndexEntry, LookupRange, PeerLookup};
 use shoal_protocol::peer::{Detail, ListRequest, PeerScan, Summarize};
 use shoal_protocol::query::TermRange;
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
 
 use super::keys::successor;
 use super::plan::{QueryPlan, is_one_term};
 use super::selection::{Position, Selection};
 use crate::quorum::{ClusterView, Scope};
+use crate::rules::Rule;
 
 /// A sorted sequence that each replica of some partitions has.
 #[derive(Clone, Debug)]

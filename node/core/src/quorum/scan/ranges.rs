@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use shoal_protocol::peer::{RangeSummary, RowRun};
-use shoal_storage::rules::Rule;
 
 use super::selection::{Position, Selection};
+use crate::rules::Rule;
 
 /// What the digests have shown of a list.
 #[derive(Debug, Default)]

@@ -15,10 +15,10 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::index::{Index, IndexEntry, IndexId, IndexStage};
 use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYTES_MAX};
-use shoal_storage::rules::Rule;
 
 use super::keys::KeyFilter;
 use crate::quorum::{CONFIRMED_ROWS_MAX, ClusterView, Scope, Tally, backup, validate};
+use crate::rules::Rule;
 
 /// The rows that a client asks for.
 #[derive(Debug)]

@@ -15,7 +15,6 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{Detail, ListRequest, PeerResponse, Refusal, ReplicaRequest, RowRun};
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::invariants::Violation;
-use shoal_storage::rules::Rule;
 
 use super::copies::{Content, EXAMINED_PAGES_MAX, RowCopies};
 use super::feeds::{Feed, FeedState, Feeds};
@@ -24,6 +23,7 @@ use super::plan::QueryPlan;
 use super::selection::{Position, Selection};
 use super::{EXAMINED_ROWS_MAX, STEP_WEIGHT_MAX};
 use crate::quorum::{ClusterView, OpContext, VIEW_RETRY};
+use crate::rules::Rule;
 
 /// The merge of one plan.
 #[derive(Debug)]

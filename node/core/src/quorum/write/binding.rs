@@ -17,11 +17,11 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::object::{Conflict, Footprint, Object, Operation};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
-use shoal_storage::rules::Rule;
 
 use super::{Write, validate};
 use crate::quorum::write::payload::Payload;
 use crate::quorum::{ClusterView, OpContext, Scope, Step};
+use crate::rules::Rule;
 
 impl Write {
     /// Creates a write from an operation that no session has bound.

@@ -12,11 +12,11 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Mint, Object, TrialWrite, bind_offline, bind_seen, merge};
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
 
 use super::Write;
 use super::payload::Payload;
 use crate::quorum::{ClusterView, Scope, validate};
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct PendingTrial {

@@ -11,12 +11,12 @@ use shoal_protocol::client::QuorumMode;
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
-use shoal_storage::rules::Rule;
 
 use super::Write;
 use super::payload::Payload;
 use crate::quorum::tally::QuorumVerdict;
 use crate::quorum::{ClusterView, OpContext};
+use crate::rules::Rule;
 
 /// The fallbacks of one write.
 #[derive(Debug, Default)]

@@ -15,11 +15,11 @@ use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, Refusal, Repli
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
 use shoal_storage::RowKey;
-use shoal_storage::rules::Rule;
 
 use super::step::ExchangeSide::{self, Here, There};
 use super::step::{ExchangeAction, ObjectTraffic, Omissions, PageId, StepEnd, Tag, WalkFailure};
 use crate::repair::rate_limit::Moved;
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct Objects {

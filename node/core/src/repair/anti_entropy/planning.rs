@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand_core::Rng;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_storage::rules::Rule;
 
 use super::exchange::Plan;
 use crate::repair::{HeldData, Repair};
+use crate::rules::Rule;
 
 impl Repair {
     /// Takes the partitions that this node holds now.

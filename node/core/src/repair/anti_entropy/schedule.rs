@@ -16,10 +16,10 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 
 use super::step::PartitionVerdict;
 use crate::repair::calls::ExchangeId;
+use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(crate) struct Schedule {

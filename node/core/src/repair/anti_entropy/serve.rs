@@ -18,8 +18,9 @@ use shoal_protocol::repair::{
 };
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
-use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, CellPlace, TreeRead, TreeResult, TreeTask};
+
+use crate::rules::Rule;
 
 /// Work that `RowServer` requests.
 #[derive(Debug)]

@@ -11,9 +11,9 @@ use shoal_protocol::group::Group;
 use shoal_protocol::policy::GroupId;
 use shoal_protocol::time::Now;
 use shoal_storage::invariants::{Violation, ensure_count};
-use shoal_storage::rules::Rule;
 
 use crate::quorum::ClusterView;
+use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct GroupCache {

@@ -16,11 +16,11 @@ use shoal_protocol::id::Tenant;
 use shoal_protocol::policy::{GroupId, Policy};
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
-use shoal_storage::rules::Rule;
 
 use super::cache::{CachedGroup, GroupCache, Validity};
 use crate::admission::{Account, Audit, CountedRequest};
 use crate::quorum::ClusterView;
+use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(crate) struct GroupGate {

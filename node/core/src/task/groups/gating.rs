@@ -8,13 +8,13 @@ use shoal_protocol::client::DataRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{AccessRow, Group};
 use shoal_protocol::policy::GroupId;
-use shoal_storage::rules::Rule;
 
 use super::gate::{GateVerdict, GatedRequest, GroupNeed};
 use super::{NO_ROW, ROW_WITHIN, row_read, value_in};
 use crate::quorum::op::Op;
 use crate::quorum::size::result_bytes;
 use crate::quorum::{ClusterView, OP_BYTES, OVERLOADED, OpId, validate};
+use crate::rules::Rule;
 use crate::task::{Call, RequestResult, TaskContext, TaskStep};
 
 /// A request whose rights depend on a group.

@@ -18,13 +18,13 @@ use shoal_protocol::group::{
 use shoal_protocol::object::Value;
 use shoal_protocol::policy::{GroupId, Policy, User, UserId};
 use shoal_protocol::time::WallTime;
-use shoal_storage::rules::Rule;
 
 use super::cache::MEMBER_BYTES;
 use super::{GroupCall, NO_ROW, ROW_WITHIN, row_read, value_in};
 use crate::cluster::groups::apply;
 use crate::quorum::size::result_bytes;
 use crate::quorum::{OP_BYTES, OVERLOADED};
+use crate::rules::Rule;
 use crate::task::{Call, RequestResult, TaskContext, TaskStep};
 
 #[derive(Debug)]

@@ -17,13 +17,13 @@ use shoal_protocol::transaction::{
     ActionKind, ActionResult, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
     TransactionStep, UnmetAction,
 };
-use shoal_storage::rules::Rule;
 
 use super::round::{StepRound, is_lasting, record_in, send_unawaited, state_in, step_call};
 use super::{
     TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at, patience, value_bytes,
 };
 use crate::quorum::ClusterView;
+use crate::rules::Rule;
 use crate::task::restamping::STAMPS_MAX;
 use crate::task::{Call, RequestResult, TaskContext};
 

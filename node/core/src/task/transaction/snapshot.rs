@@ -12,12 +12,12 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Versioned;
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction};
-use shoal_storage::rules::Rule;
 
 use super::commit::TwoPhaseCommit;
 use super::round::{StepRound, state_in};
 use super::{TransactionEnd, check_keys, check_read_bytes, coordinator_number, give_up_at, value_bytes};
 use crate::quorum::ClusterView;
+use crate::rules::Rule;
 use crate::task::{Call, RequestResult, TaskContext};
 
 #[derive(Debug)]

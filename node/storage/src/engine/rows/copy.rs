@@ -17,7 +17,7 @@ use crate::engine::read_ahead::{self, Window};
 use crate::engine::{failed, guarded};
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 
 use super::ahead::{ReadAhead, RowsLeft};
 use super::files::{Run, ordinal, prefix};
@@ -87,7 +87,7 @@ impl RowsCopy {
 
     /// Repeats the last commit of the source, if a crash has kept it from the copy.
     pub(super) fn catch_up(&mut self, from: &RowsWriter) -> Result<(), StoreFailure> {
-        if self.next == FIRST || self.followed == from.usage().commits || Rule::CopiesCatchUp.is_broken() {
+        if self.next == FIRST || self.followed == from.usage().commits || StorageRule::CopiesCatchUp.is_broken() {
             return Ok(());
         }
         let note = read_note(&from.database, CHANGED)?;
@@ -328,7 +328,7 @@ impl RowsWriter {
                 target.insert(key.value(), value.value()).map_err(failed)?;
             }
         }
-        if !Rule::EmptyFilesLeaveState.is_broken() {
+        if !StorageRule::EmptyFilesLeaveState.is_broken() {
             merge_state(&transaction, from)?;
         }
         transaction.usage.absorbed = Some(number);

@@ -19,7 +19,7 @@ use super::snapshot::Snapshot;
 use crate::effect::StoreFailure;
 use crate::maintenance::cuts::TreeResult;
 use crate::packed::{PackedRow, pack_rows};
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 use crate::tree::{TreeRange, TreeRoot};
 
 type ShortHash = [u8; 8];
@@ -104,7 +104,7 @@ impl Snapshot {
             match (&page.have, range_hash(&range)) {
                 (None, hash) => page.hashes.extend(hash.into_iter().flatten()),
                 (Some(have), Some(hash)) if have.contains_key(&hash) => {}
-                (Some(_), _) if range.span.from < span.from && Rule::PagesCoverSpans.is_broken() => {}
+                (Some(_), _) if range.span.from < span.from && StorageRule::PagesCoverSpans.is_broken() => {}
                 (Some(_), _) => page.ranges.push((clipped, Amount { keys: range.rows_count, bytes: range.bytes })),
             }
         }
@@ -121,7 +121,7 @@ impl Snapshot {
     ) -> Result<Option<Bytes>, StoreFailure> {
         let read = self.list_rows(request.partition, span, page.bytes_left)?;
         page.bytes_left = page.bytes_left.saturating_sub(read.read_bytes.max(1));
-        page.is_damaged |= read.is_damaged && !Rule::DamageProvesNoAbsence.is_broken();
+        page.is_damaged |= read.is_damaged && !StorageRule::DamageProvesNoAbsence.is_broken();
         page.suspects.extend(read.suspects);
 
         let mut sent_bytes = 0;
@@ -151,7 +151,7 @@ impl Snapshot {
 fn range_hash(TreeRange { span, hash, .. }: &TreeRange) -> Option<ShortHash> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(*hash)?.to_le_bytes()).update(&(span.from.len() as u64).to_le_bytes()).update(&span.from);
-    if !Rule::HashesCoverBounds.is_broken() {
+    if !StorageRule::HashesCoverBounds.is_broken() {
         hasher.update(span.to.as_deref().unwrap_or_default());
     }
     hasher.finalize().as_bytes().first_chunk().copied()

@@ -12,7 +12,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::RowKey;
 use crate::maintenance::sweeping::{LockLease, Swept};
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 
 use super::RowsWriter;
 use super::expiries::{self, HELD, LEDGERS, PURGE};
@@ -54,7 +54,7 @@ impl RowsWriter {
                 stale.push(entry);
                 continue;
             };
-            if state.ledger.has_open_transaction() && !Rule::SweepsFindIntents.is_broken() {
+            if state.ledger.has_open_transaction() && !StorageRule::SweepsFindIntents.is_broken() {
                 swept.due.transactions.push(key.clone());
             }
             swept.due.locks.extend(LockLease::of(&state).map(|lease| (key, lease)));

@@ -16,7 +16,7 @@ use crate::effect::{DiskSpace, Flush, StoreFailure};
 use crate::engine::{FEED_BYTES_MIN, failed};
 use crate::key::{Extent, RowKey, encode_partition};
 use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 use crate::tree::Fanout;
 
 use super::ahead::ReadAhead;
@@ -155,7 +155,7 @@ impl RowsWriter {
             let (done, chunk, pauses) = self.change_rows(|transaction, tables| {
                 let (done, chunk) = write_chunk(tables, rows, rules, bounds)?;
                 let pauses = T::MAY_PAUSE && written.weight + chunk.weight >= bounds.weight_max as u64;
-                if done == rest.len() || done == own_count && Rule::FlushesEndInLastFile.is_broken() {
+                if done == rest.len() || done == own_count && StorageRule::FlushesEndInLastFile.is_broken() {
                     marks.iter().try_for_each(|(name, number)| put_state(transaction, name, *number))?;
                     let replay_from = marks.iter().find(|(name, _)| *name == REPLAY_FROM);
                     replay_from.map_or(Ok(()), |(_, replay_from)| forget_marks(transaction, Lsn(*replay_from)))?;

@@ -13,7 +13,7 @@ use redb::AccessGuard;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::row::{SealedKind, has_key, unseal};
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 
 use super::objects::ReadPairs;
 use super::transaction::Bytes;
@@ -109,7 +109,7 @@ impl<'a> Search<'a> {
 /// Returns whether an entry is a stray. An unreadable range counts as one, because its key alone is of no use.
 pub(super) fn is_stray(kind: SealedKind, key: &[u8], value: &[u8]) -> bool {
     if kind == SealedKind::Row {
-        !has_key(kind, key, value) && !Rule::KeysAreVerified.is_broken()
+        !has_key(kind, key, value) && !StorageRule::KeysAreVerified.is_broken()
     } else {
         unseal(kind, key, value).is_none()
     }

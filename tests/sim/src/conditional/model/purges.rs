@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use shoal_core::paxos::{ProposalRequest, ProposerInput};
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::{
     Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version, VoteRequest,
@@ -15,7 +16,7 @@ use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::{Day, WallTime};
 use shoal_storage::hasty_purge_day;
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 
 use super::{Event, Model, NODES_COUNT, to_response};
 use crate::cluster::dice::Dice;
@@ -29,8 +30,8 @@ pub type PurgeScript = fn() -> bool;
 /// Each script with the rule that it needs.
 pub const SCRIPTS: [(Rule, PurgeScript); 7] = [
     (Rule::ClosedDaysTakeNoVotes, a_delete_arrives_after_its_day_was_settled),
-    (Rule::PromisesKeepTheirRow, a_purge_comes_between_prepare_and_accept),
-    (Rule::StampsKeepTheirRow, || a_write_is_repeated_after_the_purge(1)),
+    (Rule::Storage(StorageRule::PromisesKeepTheirRow), a_purge_comes_between_prepare_and_accept),
+    (Rule::Storage(StorageRule::StampsKeepTheirRow), || a_write_is_repeated_after_the_purge(1)),
     (Rule::MissingRowsRefuseOldStamps, || a_write_is_repeated_after_the_purge(0)),
     (Rule::PollsHaveOneHorizon, a_vote_from_before_the_delete_arrives_after_the_purge),
     (Rule::CachesEndWithTheHorizon, a_proposer_has_kept_the_deleted_value),

@@ -1,6 +1,7 @@
 //! Rebalancing, catching up and tombstone GC, while a write has not reached the other regions.
 
 use shoal_core::gc::GcConfig;
+use shoal_core::rules::Rule;
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::conditional::Change;
 use shoal_protocol::error::RequestError;
@@ -8,7 +9,6 @@ use shoal_protocol::object::Operation;
 use shoal_protocol::region::{Area, Level};
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 use super::needs;
 

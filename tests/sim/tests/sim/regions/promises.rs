@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shoal_core::rules::Rule;
 use shoal_protocol::client::{ClientResponse, DataRequest, Get, KeyspaceSpec, Operate, QuorumMode};
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::conditional::Change;
@@ -16,7 +17,6 @@ use shoal_sim::cluster::faults::Act::{Boot, Crash, Disk, Drain, Hear, Hush, Moun
 use shoal_sim::cluster::faults::DiskAct::Slow;
 use shoal_sim::cluster::faults::Talk::{FarCopies, Handoff, Repair};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
-use shoal_storage::rules::Rule;
 
 use super::needs;
 

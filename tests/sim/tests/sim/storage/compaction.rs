@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use redb::StorageBackend;
+use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, Partition};
@@ -15,7 +16,7 @@ use shoal_protocol::time::{Day, Hlc, Instant};
 use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::{BUDGET, Rig, SIBLINGS, below, options, partition, random, verify};
 use shoal_storage::engine::{Disk, Doubt, OpenError, OpenOptions};
-use shoal_storage::rules::Rule;
+use shoal_storage::rules::StorageRule;
 use shoal_storage::{Compaction, Extent, RowKey, StoreBudget, StoreEvent, hint_partition};
 use shoal_testkit::tier;
 
@@ -270,7 +271,7 @@ fn a_copy_repeats_the_commit_that_a_crash_has_kept_from_it() {
     let mut begun = Files::filled(&splitting());
     assert_eq!([(); 5].map(|()| begun.sweep())[4], Compaction::Running);
     begun.write(&[0, 1, 2]);
-    needs(Rule::CopiesCatchUp, || {
+    needs(Rule::Storage(StorageRule::CopiesCatchUp), || {
         for mut files in crashed_flushes(&begun) {
             assert!(files.disk.exists(COPY).unwrap());
             files.compact(&[]);
@@ -283,7 +284,7 @@ fn a_copy_repeats_the_commit_that_a_crash_has_kept_from_it() {
 fn the_wal_is_kept_until_every_file_has_its_part_of_a_flush() {
     let mut split = Files::split();
     split.write(&[0, 3]);
-    needs(Rule::FlushesEndInLastFile, || {
+    needs(Rule::Storage(StorageRule::FlushesEndInLastFile), || {
         for mut files in crashed_flushes(&split) {
             files.check("after a crash");
         }
@@ -348,7 +349,7 @@ fn a_file_without_new_rows_is_not_written_and_does_not_hold_the_wal() {
 
 #[test]
 fn an_empty_file_is_removed_and_its_dropped_rows_stay_dropped() {
-    needs(Rule::EmptyFilesLeaveState, || {
+    needs(Rule::Storage(StorageRule::EmptyFilesLeaveState), || {
         for (dropped, left) in [([0, 1], HALVES[1]), ([2, 3], HALVES[0])] {
             let mut files = Files::split();
             files.write(&dropped);

@@ -1,9 +1,9 @@
 //! Histories of forming a cluster: there is exactly one first layout, under any losses, cuts and crashes.
 
-use shoal_storage::rules::Rule;
 use shoal_testkit::tier;
 
 use super::*;
+use crate::rules::Rule;
 
 #[test]
 fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {

@@ -4,9 +4,9 @@ use shoal_protocol::conditional::{Epoch, IdempotencyKey, Stamp, Unmet, Version};
 use shoal_protocol::object::{LeaseTerms, Object, StoredResult, merge};
 use shoal_protocol::time::WallTime;
 use shoal_protocol::transaction::{AttemptId, IntentName, WriteIntent};
-use shoal_storage::rules::Rule;
 
 use super::*;
+use crate::rules::Rule;
 
 const WRITE: IdempotencyKey = IdempotencyKey { slot: 1, stamp: Stamp(1) };
 

@@ -20,7 +20,7 @@ use crate::index::{Indexes, LookupError, LookupRequest};
 use crate::key::{RowKey, encode_partition, successor};
 use crate::row::SealedKind;
 use crate::rowset::VerifyReport;
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 
 use super::{SectionHeader, Sections, may_have_rows};
 
@@ -36,7 +36,7 @@ impl Snapshot {
             Some(header) => header.next.is_none(),
             None => !may_have_rows(&self.rows, extent)?,
         };
-        if !is_built && !Rule::IndexesAreBuilt.is_broken() {
+        if !is_built && !StorageRule::IndexesAreBuilt.is_broken() {
             // A damaged header must not wait for the next sweep.
             let stray = Sections::read(&self.indexes, &request.section.prefix())?.stray;
             return Ok(Err(stray.map_or(LookupError::Unbuilt, LookupError::Stray)));

@@ -10,7 +10,7 @@ use shoal_protocol::object::Digest;
 use crate::effect::StoreFailure;
 use crate::engine::rows::ahead::RowsLeft;
 use crate::engine::rows::snapshot::Snapshot;
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 use crate::tree::{Fanout, KeySpan, ListedRow, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot};
 
 use super::{CHECKED_RANGES_MAX, Level, RangeRow, StoredRange, Totals, rows_within};
@@ -140,6 +140,6 @@ impl Snapshot {
     }
 
     fn equals_nothing(&self, partition: Partition, span: &KeySpan) -> bool {
-        self.quarantined(partition).any(|lost| lost.overlaps(span)) && !Rule::QuarantineEqualsNothing.is_broken()
+        self.quarantined(partition).any(|lost| lost.overlaps(span)) && !StorageRule::QuarantineEqualsNothing.is_broken()
     }
 }

@@ -19,7 +19,7 @@ use crate::engine::rows::strays::{self, Search, StrayGap};
 use crate::engine::rows::{quarantine, recount};
 use crate::key::{PARTITION_BYTES, RowKey, encode_partition, split_partition};
 use crate::row::{Row, SealedKind};
-use crate::rules::Rule;
+use crate::rules::StorageRule;
 use crate::tree::{Fanout, KeySpan, ROOT_LEVEL};
 
 use super::{CHECKED_RANGES_MAX, Level, RangeRow, Searched, StoredRange, Summary, Totals, TreeChange, rows_within};
@@ -186,7 +186,7 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
 
         let found = Summary::of(1, &rows).totals;
         let is_unreadable = was_unreadable || rows.iter().any(|(_, row)| row.totals == Totals::UNREADABLE);
-        let is_trusted = !is_thorough && Rule::SplitsAreChecked.is_broken();
+        let is_trusted = !is_thorough && StorageRule::SplitsAreChecked.is_broken();
         let is_wrong = !expected.accounts_for(found, is_unreadable) && !is_trusted;
         if is_wrong {
             // A lost sum leaves more rows than are expected.
