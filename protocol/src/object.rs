@@ -29,7 +29,6 @@ mod expiry_mark;
 mod fields;
 mod footprint;
 mod gc;
-mod glance;
 mod gone;
 mod join;
 mod keyed;

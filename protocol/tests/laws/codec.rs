@@ -82,7 +82,7 @@ proptest! {
                 prop_assert_eq!(Object::is_absent_in(&bytes, conflict, WallTime(wall)), Ok(is_absent));
             }
             // Damaged bytes may give any result or an error, but must not cause a panic.
-            let _ = Object::is_absent_in(&damaged(&bytes, &damages), Conflict::Siblings, WallTime(wall));
+            let _ = Object::is_absent_in(&damaged(&bytes, &damages).into(), Conflict::Siblings, WallTime(wall));
         }
     }
 

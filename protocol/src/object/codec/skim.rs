@@ -250,6 +250,16 @@ fn body_reader(input: &[u8]) -> Result<BodyReader<'_>, DecodeError> {
 }
 
 impl Object {
+    /// Returns whether a reader of these canonical bytes would see no content at the time `wall`.
+    ///
+    /// # Errors
+    /// The bytes are not an object. Only the part that is read is checked.
+    pub fn is_absent_in(input: &Bytes, conflict: Conflict, wall: WallTime) -> Result<bool, DecodeError> {
+        // Without names, the reading ends as soon as a field shows that the object exists.
+        let skim = Skim::of_fields(input, Vec::new(), conflict, wall)?;
+        Ok(skim.is_absent())
+    }
+
     /// Returns whether any register in these canonical bytes has several entries. If none has, `prune_lww` changes nothing.
     ///
     /// # Errors
@@ -261,7 +271,7 @@ impl Object {
     }
 
     /// Passes over everything before the body.
-    pub(crate) fn skip_head(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+    fn skip_head(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         let found = reader.byte()?;
         if !(VERSION..=VERSION_WITH_FLOOR).contains(&found) {
             return Err(DecodeError::Version { found });
