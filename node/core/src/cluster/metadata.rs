@@ -34,6 +34,7 @@ mod parts;
 mod peers;
 mod policy;
 mod quotas;
+mod register;
 #[cfg(test)]
 mod simulation;
 mod stability;

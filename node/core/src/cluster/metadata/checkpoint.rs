@@ -76,7 +76,7 @@ mod tests {
         for step in 1..=9_u64 {
             let is_schema = step.is_multiple_of(3);
             if is_schema {
-                state.policy = (step, "x".repeat(10_000));
+                state.policy = super::super::register::from_marker((step, "x".repeat(10_000)));
             }
             state.announce(NodeId(1), Actor(step));
 

@@ -30,6 +30,7 @@ use super::layouts::{Fenced, StoresId, Synced};
 use super::losses::Losses;
 use super::parts::{EncodedState, PartSet};
 use super::quotas::QuotaTable;
+use super::register;
 use super::stability::{Horizon, MemberProgress, Stability};
 use super::state::MetadataState;
 
@@ -156,7 +157,7 @@ pub(super) fn malformed(reason: &str) -> StateError {
 fn schema_parts(state: &MetadataState) -> Vec<StatePart> {
     let Credentials { records, revoked, limits } = &state.credentials;
     let keyspaces = &state.keyspaces;
-    let mut parts = vec![StatePart::Policy(state.policy.clone())];
+    let mut parts = vec![StatePart::Policy(state.policy.marker.clone())];
     parts.extend(keyspaces.records.iter().map(|(id, one)| StatePart::Keyspace(*id, Box::new(WireRecord::from(one)))));
     parts.extend(keyspaces.dropped.ranges().map(|(first, last)| StatePart::Dropped(first, last)));
     parts.extend(records.values().cloned().map(StatePart::Credential));
@@ -190,8 +191,8 @@ fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
     let mut parts = vec![
         StatePart::Staged(staged.clone()),
         StatePart::Losses(losses.clone()),
-        StatePart::RepairRate(*repair_rate),
-        StatePart::LastBackup(*last_backup),
+        StatePart::RepairRate(repair_rate.marker),
+        StatePart::LastBackup(last_backup.marker),
     ];
     parts.extend(founding.proposals.values().map(|one| StatePart::Proposal(Box::new(WireProposal::from(one)))));
     for (store, rounds) in &founding.votes {
@@ -201,7 +202,7 @@ fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
     parts.extend(retired.read().into_iter().map(StatePart::Retired));
     parts.extend(fenced.iter().map(|one| StatePart::Fenced(one.store, one.layout)));
     parts.extend(synced.iter().map(|one| StatePart::Synced(one.store, one.from, one.to, one.class, one.stores.0)));
-    parts.extend(given_up.iter().copied().map(StatePart::GivenUp));
+    parts.extend(given_up.read().into_iter().map(StatePart::GivenUp));
     parts.extend(incarnations.iter().map(|(node, register)| StatePart::Incarnation(*node, register.marker)));
     parts.extend(rejoined.read().into_iter().map(StatePart::Rejoined));
     for (id, evidence) in index_evidence {
@@ -231,7 +232,7 @@ fn add(state: &mut MetadataState, part: StatePart) {
         StatePart::Credential(credential) => _ = state.credentials.records.insert(credential.id(), credential),
         StatePart::Limits(name, limits) => _ = state.credentials.limits.insert(name, limits),
         StatePart::Revoked(id) => state.credentials.revoked.insert(id),
-        StatePart::Policy(policy) => state.policy = policy,
+        StatePart::Policy(marker) => state.policy = register::from_marker(marker),
         StatePart::Proposal(wire) => {
             let proposal = Proposal::from(*wire);
             state.founding.proposals.insert(proposal.id(), proposal);
@@ -246,12 +247,12 @@ fn add(state: &mut MetadataState, part: StatePart) {
             state.synced.insert(Synced { store, from, to, class, stores: StoresId(stores) });
         }
         StatePart::Staged(staged) => state.staged = staged,
-        StatePart::GivenUp(store) => _ = state.given_up.insert(store),
-        StatePart::Incarnation(node, marker) => _ = state.incarnations.insert(node, LWWReg { val: marker.1, marker }),
+        StatePart::GivenUp(store) => state.given_up.insert(store),
+        StatePart::Incarnation(node, marker) => _ = state.incarnations.insert(node, register::from_marker(marker)),
         StatePart::Rejoined(store) => state.rejoined.insert(store),
         StatePart::Losses(losses) => state.losses = losses,
-        StatePart::RepairRate(rate) => state.repair_rate = rate,
-        StatePart::LastBackup(time) => state.last_backup = time,
+        StatePart::RepairRate(marker) => state.repair_rate = register::from_marker(marker),
+        StatePart::LastBackup(marker) => state.last_backup = register::from_marker(marker),
         StatePart::Member(node, progress) => _ = state.stability.members.insert(node, progress),
         StatePart::Name(node, name) => _ = state.stability.names.insert(node, name),
         StatePart::Horizon(horizon) => state.stability.horizon = horizon,

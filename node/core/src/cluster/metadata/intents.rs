@@ -28,6 +28,7 @@ use super::indexes::{IndexChange, IndexCommand};
 use super::majority::MajorityWait;
 use super::peers::MetadataPeers;
 use super::quotas::QuotaStamp;
+use super::register;
 use super::state::MetadataState;
 
 /// An operator's command.
@@ -202,9 +203,9 @@ impl Sought {
             Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
             Self::Quota(keyspace, stamp) => return state.has_quota_change(*keyspace, *stamp),
             Self::Index(change) => return change.is_in(&state.keyspaces),
-            Self::RepairRate(revision) => return state.repair_rate.0 >= *revision,
-            Self::LastBackup(revision) => return state.last_backup.0 >= *revision,
-            Self::Policy(revision) => return state.policy.0 >= *revision,
+            Self::RepairRate(revision) => return register::revision(&state.repair_rate) >= *revision,
+            Self::LastBackup(revision) => return register::revision(&state.last_backup) >= *revision,
+            Self::Policy(revision) => return register::revision(&state.policy) >= *revision,
             Self::Credential(id) => {
                 return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
             }
@@ -331,14 +332,14 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
             Ok(Sought::Revocation(id))
         }
         IntentCommand::RecordBackup(began_at) => {
-            state.last_backup = (state.last_backup.0.saturating_add(1), began_at);
-            Ok(Sought::LastBackup(state.last_backup.0))
+            let revision = register::overwrite(&mut state.last_backup, began_at);
+            Ok(Sought::LastBackup(revision))
         }
         IntentCommand::SetRepairRate(rate) => {
             check_rate(rate.bytes_per_s, BYTES_PER_S_MIN, "bytes")?;
             check_rate(rate.objects_per_s, 1, "objects")?;
-            state.repair_rate = (state.repair_rate.0.saturating_add(1), rate);
-            Ok(Sought::RepairRate(state.repair_rate.0))
+            let revision = register::overwrite(&mut state.repair_rate, rate);
+            Ok(Sought::RepairRate(revision))
         }
         IntentCommand::Set { node, change, staged } => {
             if change.leaving == Some(true) {
@@ -371,7 +372,9 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
                 return remove(&nodes, When::Now, state, peers);
             }
             remove(&nodes, When::Unconditionally, state, peers)?;
-            state.given_up.extend(&gone);
+            for store in &gone {
+                state.given_up.insert(*store);
+            }
             Ok(Sought::GivenUp(gone))
         }
     }
@@ -384,7 +387,9 @@ fn give_up_region(region: &str, state: &mut MetadataState) -> Result<Sought, Req
     for (node, role) in change.nodes {
         state.stability.release(node, role.revision);
     }
-    state.given_up.extend(&gone);
+    for store in &gone {
+        state.given_up.insert(*store);
+    }
     Ok(Sought::GivenUp(gone))
 }
 

@@ -8,13 +8,14 @@ use shoal_protocol::client::KeyspaceLayout;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::policy::{ACCESS_KEYSPACE, Policy};
 
+use super::register;
 use super::state::MetadataState;
 
 impl MetadataState {
     /// Returns the policy as JSON, if one was ever applied.
     #[must_use]
     pub fn policy(&self) -> Option<&str> {
-        (self.policy.0 > 0).then_some(self.policy.1.as_str())
+        (register::revision(&self.policy) > 0).then_some(self.policy.val.as_str())
     }
 
     /// Replaces the policy and returns its revision, or refuses to.
@@ -27,7 +28,6 @@ impl MetadataState {
             let reason = format!("groups need `{ACCESS_KEYSPACE}` to be a consistent keyspace with layout `key`");
             return Err(RequestError::BadRequest { reason });
         }
-        self.policy = (self.policy.0.saturating_add(1), policy.to_json().into());
-        Ok(self.policy.0)
+        Ok(register::overwrite(&mut self.policy, policy.to_json().into()))
     }
 }

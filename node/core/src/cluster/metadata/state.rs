@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crdts::{CvRDT, GSet, LWWReg};
+use crdts::{CvRDT, GSet};
 use shoal_protocol::access::{Credential, TenantLimits};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
@@ -31,12 +31,13 @@ use super::keyspaces::KeyspaceTable;
 use super::layouts::{Fenced, Synced};
 use super::losses::Losses;
 use super::parts::EncodedState;
+use super::register::{self, Register};
 use super::stability::Stability;
 
 pub use super::encoding::StateError;
 
 /// The newest store of a node. The count in the marker grows with every replacement.
-pub(super) type Incarnation = LWWReg<Actor, (u64, Actor)>;
+pub(super) type Incarnation = Register<Actor>;
 
 /// The shared description of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,12 +45,13 @@ pub struct MetadataState {
     pub(super) founding: Founding,
     pub(super) layouts: BTreeMap<LayoutId, Layout>,
     pub(super) retired: GSet<LayoutId>,
+    /// The evidence of rebalancing. These two sets are not a `GSet`, because `prune` forgets that of retired layouts.
     pub(super) fenced: BTreeSet<Fenced>,
     pub(super) synced: BTreeSet<Synced>,
     /// Node roles that wait for an operator's commit.
     pub(super) staged: Intent,
     /// Stores that an operator declared lost. No step waits for them.
-    pub(super) given_up: BTreeSet<Actor>,
+    pub(super) given_up: GSet<Actor>,
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
     /// Replacement stores that have learned, from enough members, what their predecessors may have been told.
     pub(super) rejoined: GSet<Actor>,
@@ -58,12 +60,11 @@ pub struct MetadataState {
     /// The progress of the indexes that are being repaired.
     pub(super) index_evidence: BTreeMap<DefinitionId, BTreeSet<IndexEvidence>>,
     pub(super) credentials: Credentials,
-    /// The number of changes of the rate, and its last value. The greater pair wins a join.
-    pub(super) repair_rate: (u64, RateOverride),
-    /// The same for the start of the last backup. A maximum of times would keep that of a wrong clock for ever.
-    pub(super) last_backup: (u64, WallTime),
-    /// The same for the access policy.
-    pub(super) policy: (u64, String),
+    pub(super) repair_rate: Register<RateOverride>,
+    /// The start of the last backup. A maximum of times would keep that of a wrong clock for ever.
+    pub(super) last_backup: Register<WallTime>,
+    /// The access policy, as JSON.
+    pub(super) policy: Register<String>,
     pub(super) stability: Stability,
 }
 
@@ -80,7 +81,7 @@ impl MetadataState {
         self.fenced.extend(&other.fenced);
         self.synced.extend(&other.synced);
         self.staged = self.staged.join(&other.staged);
-        self.given_up.extend(&other.given_up);
+        self.given_up.merge(other.given_up.clone());
 
         for (node, incarnation) in &other.incarnations {
             self.incarnations
@@ -95,11 +96,9 @@ impl MetadataState {
             self.index_evidence.entry(*id).or_default().extend(evidence);
         }
         self.credentials.join(&other.credentials);
-        self.repair_rate = self.repair_rate.max(other.repair_rate);
-        self.last_backup = self.last_backup.max(other.last_backup);
-        if other.policy > self.policy {
-            self.policy.clone_from(&other.policy);
-        }
+        self.repair_rate.merge(other.repair_rate.clone());
+        self.last_backup.merge(other.last_backup.clone());
+        self.policy.merge(other.policy.clone());
         self.stability.join(&other.stability);
 
         self.prune();
@@ -234,13 +233,13 @@ impl MetadataState {
     /// Returns the rate limit of repair that an operator has set.
     #[must_use]
     pub const fn repair_rate(&self) -> RateOverride {
-        self.repair_rate.1
+        self.repair_rate.val
     }
 
     /// Returns when the last backup of all keyspaces began; 0 before the first one.
     #[must_use]
     pub const fn last_backup(&self) -> WallTime {
-        self.last_backup.1
+        self.last_backup.val
     }
 
     #[must_use]
@@ -267,8 +266,8 @@ impl MetadataState {
         if self.incarnation(node) == Some(store) {
             return false;
         }
-        let count = self.incarnations.get(&node).map_or(0, |register| register.marker.0).saturating_add(1);
-        self.incarnations.insert(node, LWWReg { val: store, marker: (count, store) });
+        let generation = self.incarnations.get(&node).map_or(0, register::revision).saturating_add(1);
+        self.incarnations.insert(node, register::from_marker((generation, store)));
         true
     }
 }
@@ -353,8 +352,8 @@ mod tests {
             }
             (7, _) => {
                 let rate = RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
-                state.repair_rate = (state.repair_rate.0 + 1, rate);
-                state.last_backup = (state.last_backup.0 + 1, WallTime(step));
+                register::overwrite(&mut state.repair_rate, rate);
+                register::overwrite(&mut state.last_backup, WallTime(step));
                 state.set_policy(&format!(r#"{{"anonymous": ["read:k{step}"]}}"#)).unwrap();
             }
             (8, _) => {
@@ -533,7 +532,7 @@ mod tests {
     #[test]
     fn the_highest_store_generation_does_not_overflow() {
         let mut state = MetadataState::default();
-        state.incarnations.insert(NodeId(1), LWWReg { val: Actor(1), marker: (u64::MAX, Actor(1)) });
+        state.incarnations.insert(NodeId(1), register::from_marker((u64::MAX, Actor(1))));
         state.announce(NodeId(1), Actor(2));
         assert_eq!(state.incarnations[&NodeId(1)].marker, (u64::MAX, Actor(2)));
     }
