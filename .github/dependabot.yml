@@ -16,7 +16,7 @@ updates:
       - dependency-name: wasm-bindgen*
       - dependency-name: web-sys
 
-  # Apart from the other npm packages, because each update here needs scripts/prebuilt-web.
+  # Apart from the other npm packages, because an update here can change the client that nodes serve.
   - package-ecosystem: npm
     directory: /client-wasm/npm
     schedule: { interval: monthly }
