@@ -101,7 +101,8 @@ fn merged(seed: u64, operation: &dyn Fn(Below<'_>) -> Operation) -> Object {
     let mut writers: [(Object, u64); 3] = Default::default();
 
     for _ in 0..STEPS {
-        let (writer, other) = (below(3) as usize, below(3) as usize);
+        let writer = below(3) as usize;
+        let other = below(3) as usize;
         if below(3) == 0 {
             let theirs = writers[other].0.clone();
             writers[writer].0.merge_into(&theirs);

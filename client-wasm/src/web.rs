@@ -146,7 +146,8 @@ impl Engine {
     /// # Errors
     /// The keyspace was never looked up.
     pub fn fetch(&mut self, query: f64, place: Array) -> Result<Array, JsValue> {
-        let (level, place) = (level_in(&place), self.place(&place)?);
+        let level = level_in(&place);
+        let place = self.place(&place)?;
         Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, level, out)))
     }
 
@@ -170,7 +171,8 @@ impl Engine {
     /// # Errors
     /// The operation is invalid, or the keyspace was never looked up.
     pub fn write(&mut self, id: f64, place: Array, path: Array, change: Array) -> Result<Array, JsValue> {
-        let (level, place) = (level_in(&place), self.place(&place)?);
+        let level = level_in(&place);
+        let place = self.place(&place)?;
         let is_lww = self.conflict(place.keyspace).is_lww();
         let [what, form] = texts(&change);
         let is_patch = OperationKind::from_browser_name(&what) == Some(OperationKind::Patch);
@@ -222,8 +224,10 @@ impl Engine {
     /// as pairs of start and bytes, and the keys that have open writes. Returns nothing for an unknown keyspace.
     #[must_use]
     pub fn collection(&self, place: Array, is_whole: bool) -> Option<Array> {
-        let (replica, collection) = (self.tab.replica(), Collection::of(&self.place(&place).ok()?));
-        let (pages, keys) = (Array::new(), Array::new());
+        let replica = self.tab.replica();
+        let collection = Collection::of(&self.place(&place).ok()?);
+        let pages = Array::new();
+        let keys = Array::new();
         if is_whole {
             for (start, page) in replica.pages(&collection) {
                 pages.push(&array(&[bytes(&start.key), page.into()]));
@@ -350,11 +354,13 @@ impl Engine {
             Action::HangUp(Some(why)) => array(&[text("hangUp"), text(why.code()), text(&why.to_string())]),
             Action::Welcomed(node) => array(&[text("welcomed"), text(&node.to_string())]),
             Action::Changed(place) => {
-                let (collection, key) = (utf8(&place.collection)?, utf8(&place.key)?);
+                let collection = utf8(&place.collection)?;
+                let key = utf8(&place.key)?;
                 array(&[text("changed"), text(self.name(place.keyspace)?), text(&collection), text(&key)])
             }
             Action::PageChanged(start) => {
-                let (keyspace, name) = (self.name(start.keyspace)?, utf8(&start.collection)?);
+                let keyspace = self.name(start.keyspace)?;
+                let name = utf8(&start.collection)?;
                 let page = self.tab.replica().page(&start).into();
                 array(&[text("page"), text(keyspace), text(&name), bytes(&start.key), page])
             }

@@ -251,7 +251,8 @@ mod tests {
         probes.next(&mut rng, |_| true);
         probes.place = 20;
         let mut round = || (0..20).filter_map(|_| probes.next(&mut rng, |_| true)).collect::<Vec<_>>();
-        let (one, other) = (round(), round());
+        let one = round();
+        let other = round();
         assert_eq!(one.iter().collect::<BTreeSet<_>>().len(), 20);
         assert_eq!(other.iter().collect::<BTreeSet<_>>().len(), 20);
         assert_ne!(one, other);
@@ -283,7 +284,8 @@ mod tests {
     fn only_the_target_and_the_indirect_probers_can_ack() {
         let (mut probes, _) = probes(0);
         let mut begin = || probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
-        let (responded, sequence) = (begin(), begin());
+        let responded = begin();
+        let sequence = begin();
         assert!(matches!(probes.ack(NodeId(1), responded), Acked::Own(Some(Instant(7)))));
         assert!(matches!(probes.ack(NodeId(2), sequence), Acked::Nothing));
         assert_eq!(probes.due_for_indirect(Instant(500_000)), [(sequence, NodeId(1))]);

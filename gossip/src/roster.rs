@@ -193,7 +193,8 @@ impl Roster {
                 hash.update(&number.to_be_bytes());
             }
         };
-        let (before, after) = (self.records.range(..own.node), self.records.range(own.node..));
+        let before = self.records.range(..own.node);
+        let after = self.records.range(own.node..);
         for (_, record) in before {
             add(&record.claim, record.is_described());
         }

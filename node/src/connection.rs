@@ -365,7 +365,8 @@ mod tests {
             let pin = ClusterCa::derive(secrets.first()).unwrap().pin();
             format!("shoal://a/?ca={pin}").parse().unwrap()
         };
-        let (own, other) = (secrets("ab"), secrets("cd"));
+        let own = secrets("ab");
+        let other = secrets("cd");
         let timeout = Duration::from_secs(1);
         let operator = Some(Operator { secrets: own.clone(), ca: None });
         let connect =

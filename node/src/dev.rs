@@ -171,7 +171,8 @@ impl Dev {
                 }
                 self.announce()?;
             }
-            let (next, has_chaos) = (self.nodes.next_restart(), self.nodes.has_chaos);
+            let next = self.nodes.next_restart();
+            let has_chaos = self.nodes.has_chaos;
             tokio::select! {
                 ordered = &mut stop => return Ok(ordered?),
                 ended = self.nodes.any_ended() => self.nodes.mourn(&ended?, self.restart_after),

@@ -86,7 +86,8 @@ async fn serve(
 ) -> Result<Result<(), ServerFailure>, Failure> {
     let name = config.name.clone();
     let mut renewal = renewals()?;
-    let (storage, page_cache_bytes_max) = (config.limits.node.storage, config.limits.disk.page_cache_bytes);
+    let storage = config.limits.node.storage;
+    let page_cache_bytes_max = config.limits.disk.page_cache_bytes;
     let server = Server::start(config).await.map_err(|error| {
         if let StartError::Store { path, error: OpenError::Damaged { .. } } = &error {
             return Failure::new(DATA_DIR, &error).hint(set_aside_hint(path));

@@ -42,7 +42,8 @@ impl Connection {
     }
 
     fn receive(&mut self) {
-        let (is_success, mut length) = (self.line().starts_with("HTTP/1.1 2"), 0);
+        let is_success = self.line().starts_with("HTTP/1.1 2");
+        let mut length = 0;
         while let Some((name, value)) = self.line().split_once(": ") {
             length = if name == "content-length" { value.parse().unwrap() } else { length };
         }
@@ -91,7 +92,7 @@ async fn a_get_takes_80_allocations_at_most_and_a_small_write_does_not_pay_for_a
     assert!(counts.any(|count| count <= 80));
 
     let granted = call(node, "POST /v1/sessions", &json!({}));
-    let [small, large] = [100, 600].map(|size| {
+    let allocations_of_an_add = |size: i32| {
         let elements = (0..size).map(|n| json!({ "at": format!("app/sets/{size}"), "set_add": n }));
         call(node, "POST /v1/batch", &elements.collect());
         let line = format!("POST /v1/data/app/sets/{size}");
@@ -103,7 +104,9 @@ async fn a_get_takes_80_allocations_at_most_and_a_small_write_does_not_pay_for_a
             )
         };
         (1..=200).map(add).min().unwrap()
-    });
+    };
+    let small = allocations_of_an_add(100);
+    let large = allocations_of_an_add(600);
     println!("numbered add: {small} and {large}");
     assert!(large <= 2 * small);
 }

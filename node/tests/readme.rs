@@ -17,7 +17,8 @@ use shoal_testkit::ports::Ports;
 #[test]
 fn the_commands_of_the_readme_print_what_it_shows() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let (directory, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let directory = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let directory = directory.path();
     fs::create_dir(directory.join("examples")).unwrap();
     fs::copy(root.join("examples/users.csv"), directory.join("examples/users.csv")).unwrap();

@@ -477,7 +477,8 @@ mod tests {
 
     #[test]
     fn rights_name_the_grant_that_is_missing() {
-        let (app, other) = (KeyspaceName::new("app").unwrap(), KeyspaceName::new("other").unwrap());
+        let app = KeyspaceName::new("app").unwrap();
+        let other = KeyspaceName::new("other").unwrap();
         let rights = Rights::of(&[grant("write:app/a"), grant("read:app")]);
         assert_eq!(rights.check(Right::Write, &app, Some(b"a:1")), Ok(()));
         assert_eq!(rights.check(Right::Read, &app, None), Ok(()));

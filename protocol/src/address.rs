@@ -129,7 +129,8 @@ impl Address {
         collection: impl Into<Bytes>,
         key: impl Into<Bytes>,
     ) -> Result<Self, AddressError> {
-        let (collection, key) = (collection.into(), key.into());
+        let collection = collection.into();
+        let key = key.into();
         if collection.is_empty() {
             return Err(AddressError::Collection { bytes: 0 });
         }

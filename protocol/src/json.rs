@@ -19,7 +19,8 @@ pub fn compact(text: &str) -> serde_json::Result<String> {
     serde_json::from_str::<IgnoredAny>(text)?;
 
     // The text between white space is copied in runs.
-    let (mut compact, mut run_start) = (String::with_capacity(text.len()), 0);
+    let mut compact = String::with_capacity(text.len());
+    let mut run_start = 0;
     let mut bytes = text.bytes().enumerate();
     while let Some((at, byte)) = bytes.next() {
         if byte == b'"' {
@@ -39,7 +40,8 @@ pub fn compact(text: &str) -> serde_json::Result<String> {
 /// Replaces each lone surrogate of a JSON text by U+FFFD, as browsers do when they encode a string in UTF-8.
 pub(crate) fn well_formed(text: &str) -> Cow<'_, str> {
     let unit = |at: usize| u16::from_str_radix(text.get(at..at + 6)?.strip_prefix(r"\u")?, 16).ok();
-    let (mut formed, mut at) = (Cow::Borrowed(text), 0);
+    let mut formed = Cow::Borrowed(text);
+    let mut at = 0;
     while let Some(offset) = text.get(at..).and_then(|rest| rest.find('\\')) {
         at += offset;
         match unit(at) {

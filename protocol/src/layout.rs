@@ -372,8 +372,11 @@ mod tests {
     #[test]
     fn a_node_keeps_a_region_that_was_named_while_its_weight_changed() {
         let role = NodeRole { revision: 1, ..NodeRole::active("a") };
-        let [named, heavier] = [NodeRole { region: "eu".into(), ..role.clone() }, NodeRole { weight: 200, ..role }]
-            .map(|role| Layout::new(Intent::of([(NodeId(1), role)].into()), BTreeMap::new()));
+        let named = Layout::new(
+            Intent::of([(NodeId(1), NodeRole { region: "eu".into(), ..role.clone() })].into()),
+            BTreeMap::new(),
+        );
+        let heavier = Layout::new(Intent::of([(NodeId(1), NodeRole { weight: 200, ..role })].into()), BTreeMap::new());
         let both = named.join(&heavier);
         assert_eq!((both.region_of(NodeId(1)), both.intent().nodes[&NodeId(1)].weight), (Some("eu"), 200));
         assert!(both == heavier.join(&named) && named.is_within(&both) && !named.is_within(&heavier));
@@ -393,7 +396,8 @@ mod tests {
         let first = layout(["a", "b"], 1);
         let mut leaving = first.intent().clone();
         let role = leaving.nodes.get_mut(&NodeId(2)).unwrap();
-        (role.state, role.revision) = (NodeState::Leaving, 1);
+        role.state = NodeState::Leaving;
+        role.revision = 1;
         let second = Layout::new(leaving, first.stores().clone());
         let mut grown = first.intent().clone();
         grown.nodes.insert(NodeId(3), NodeRole::active("c"));

@@ -207,7 +207,8 @@ impl Object {
     /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a greater one.
     #[must_use]
     pub fn hlc_before(&self, operation: &Operation) -> Hlc {
-        let (mut latest, mut parts) = (Hlc::default(), operation.parts());
+        let mut latest = Hlc::default();
+        let mut parts = operation.parts();
         parts.dedup_by(|a, b| a.0 == b.0);
         for (path, part) in parts {
             let Some(here) = self.body.at(&path) else { continue };

@@ -271,7 +271,8 @@ impl<'a> Conjunction<'a> {
         let mut position = TermKey::NONE;
         for path in self.paths() {
             let tests: Vec<&Test> = self.tests(path).collect();
-            let (mut first, mut is_excluded) = (None::<Term>, false);
+            let mut first = None::<Term>;
+            let mut is_excluded = false;
             let exists = source.each_term(path, &mut |term| {
                 is_excluded |= tests.iter().any(|test| matches!(test, Test::Ne(other) if *other == term));
                 let is_earlier = first.as_ref().is_none_or(|first| (term < *first) != self.reverse);

@@ -35,7 +35,10 @@ impl FromStr for TraceParent {
         let is_hex = |part: &str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         let mut parts = text.split('-');
         let mut part = |length| parts.next().filter(|part| part.len() == length && is_hex(part)).ok_or(BadTraceParent);
-        let (version, trace, span, flags) = (part(2)?, part(32)?, part(16)?, part(2)?);
+        let version = part(2)?;
+        let trace = part(32)?;
+        let span = part(16)?;
+        let flags = part(2)?;
         // Later versions may append more fields.
         if version == "ff" || (version == "00" && parts.next().is_some()) {
             return Err(BadTraceParent);

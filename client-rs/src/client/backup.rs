@@ -84,7 +84,8 @@ impl PartitionReader {
         // A key that changes again moves to the end of a feed. So the feeds are read beyond this position, to their ends.
         let present = self.position().await?;
         let mut cursor = since.within(&present);
-        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        let mut keys = BTreeSet::new();
+        let mut bytes = 0;
 
         while !cursor.is_empty() {
             let page = self.list(BackupRequest::Changes, Some(cursor.0.clone())).await?;

@@ -259,7 +259,8 @@ impl Batch {
         // Bind as many operations as fit into one request. None overtakes a postponed one of its key.
         let mut sent = Vec::new();
         let mut open = Vec::<OpenGuard>::new();
-        let (mut later, mut postponed) = (Vec::<usize>::new(), BTreeSet::new());
+        let mut later = Vec::<usize>::new();
+        let mut postponed = BTreeSet::new();
         let mut bytes = 0;
         for at in left {
             postponed.extend(later.last().map(|last| &self.items[*last].key.place));
@@ -303,7 +304,8 @@ impl Batch {
             .collect();
         let Reply { response: responses, has_rival } =
             self.send_request(&session, requests, Repeat::CountsOnce, deadline).await;
-        let (mut crowded, mut superseded) = (Vec::new(), Vec::new());
+        let mut crowded = Vec::new();
+        let mut superseded = Vec::new();
         for ((at, mut open), response) in sent.into_iter().zip(open).zip(responses) {
             let Item { key, operation, .. } = &self.items[at];
             // A put that is dated again would win over the later ones of its key, so they are repeated after it.

@@ -58,7 +58,8 @@ impl Keyspace {
         root: Option<Bytes>,
         prefix: Bytes,
     ) -> Result<CollectionList, Error> {
-        let ((client, info), scope) = (self.parts(), ScanScope::in_partition(root, partition));
+        let (client, info) = self.parts();
+        let scope = ScanScope::in_partition(root, partition);
         let mut listing = CollectionListing::from_partition(partition, prefix);
         let mut list = CollectionList { collections: Vec::new(), complete: true };
         while let Some((_, cursor)) = listing.next_scan().filter(|(next, _)| *next == partition) {

@@ -34,7 +34,8 @@ pub(super) fn json_after<T: Serialize + ?Sized>(read: &[Value], value: &T) -> Re
     let mut serializer = Serializer::with_formatter(Vec::new(), FloatMarker);
     value.serialize(&mut serializer).map_err(wrong)?;
     let marked = String::from_utf8(serializer.into_inner()).map_err(wrong)?;
-    let (mut json, mut copied) = (String::new(), 0);
+    let mut json = String::new();
+    let mut copied = 0;
     for (id, range) in numbers(&marked) {
         if let Some(digits) = stored.get_mut(&id).and_then(VecDeque::pop_front)
             && marked[..range.start].ends_with(MARK)
@@ -52,7 +53,10 @@ type NumberId = (u64, u64);
 
 /// Returns the numbers of a JSON text, in order.
 fn numbers(text: &str) -> Vec<(NumberId, Range<usize>)> {
-    let (mut found, mut outer, mut names, mut string) = (Vec::new(), Vec::new(), 0_u64, "");
+    let mut found = Vec::new();
+    let mut outer = Vec::new();
+    let mut names = 0_u64;
+    let mut string = "";
     let mut bytes = text.bytes().enumerate().peekable();
     while let Some((start, byte)) = bytes.next() {
         match byte {

@@ -203,12 +203,15 @@ impl Engine {
         if call.again {
             attempts = attempts.again();
         }
-        let (request, targets, area) = (&call.request, &candidates.targets, &candidates.area);
+        let request = &call.request;
+        let targets = &candidates.targets;
+        let area = &candidates.area;
         if let ClientRequest::Data(DataRequest::Watch(watch)) = request {
             // Only a watch with a cursor waits on purpose.
             attempts = if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
-        let (call, has_regions) = (&call, self.own_writes.is_enabled());
+        let call = &call;
+        let has_regions = self.own_writes.is_enabled();
         let is_guarded = has_regions && is_shown && matches!(call.repeat, Repeat::Reads);
         let stale_read = &Mutex::new(None);
         let send = |target: Arc<Target>, left: Left| async move {

@@ -50,7 +50,9 @@ impl Client {
     /// # Errors
     /// As for `change_group`.
     pub async fn invite(&self, group: GroupId, role: &str, email: Option<&str>) -> Result<InvitationSecret, Error> {
-        let (secret, role, email) = (InvitationSecret(random()?), role.into(), email.map(String::from));
+        let secret = InvitationSecret(random()?);
+        let role = role.into();
+        let email = email.map(String::from);
         let invite = GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s: INVITATION_S_MAX };
         self.change_group(group, invite).await.map(|()| secret)
     }

@@ -144,7 +144,8 @@ impl Engine {
         };
 
         // The riders need their verdict even if this caller stops waiting.
-        let (engine, key) = (Arc::clone(self), key.clone());
+        let engine = Arc::clone(self);
+        let key = key.clone();
         let sending = tokio::spawn(async move {
             let verdict = engine.apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline).await;
             riders.end(&verdict);

@@ -83,8 +83,8 @@ impl OwnWrites {
             }
         } else if let (ClientRequest::Data(data), ClientResponse::Written(_)) = (request, response) {
             let subject = data.subject();
-            let [collection, key] =
-                [subject.collection, subject.key].map(|part| Bytes::copy_from_slice(part.unwrap_or_default()));
+            let collection = Bytes::copy_from_slice(subject.collection.unwrap_or_default());
+            let key = Bytes::copy_from_slice(subject.key.unwrap_or_default());
             self.note_one(Place { keyspace: subject.keyspace, collection, key }, response, region, now);
         }
     }
@@ -141,7 +141,8 @@ impl OwnWrites {
             return None;
         }
 
-        let (mut request, mut keyspaces) = (request.clone(), Vec::new());
+        let mut request = request.clone();
+        let mut keyspaces = Vec::new();
         let mut raise = |id: KeyspaceId, level: &mut Option<Level>| {
             if doubted.contains(&id) && level.replace(Level::Each) != Some(Level::Each) && !keyspaces.contains(&id) {
                 keyspaces.push(id);

@@ -111,7 +111,8 @@ impl SendPermit {
         let Addition { mut by, kind } = Addition::of(intent)?;
         let deadlines = deadline..=deadline + deadline.saturating_duration_since(Instant::now()) / TIME_LOST_PART;
 
-        let (mut riders, mut passed) = (Vec::new(), Vec::new());
+        let mut riders = Vec::new();
+        let mut passed = Vec::new();
         while let Some(waiter) = queue.pop_front_if(|waiter| waiter.addition.is_some()) {
             let fits = |addition: &&Addition| addition.kind == kind && deadlines.contains(&waiter.deadline);
             match waiter.addition.as_ref().filter(fits).and_then(|addition| by.checked_add(addition.by)) {

@@ -41,7 +41,8 @@ impl Engine {
             return (candidates, None);
         }
 
-        let (now, regions) = (self.clock.instant(), self.pool.regions());
+        let now = self.clock.instant();
+        let regions = self.pool.regions();
         regions.confine(keyspace, &mut candidates);
         if class.is_spread {
             regions.sort(&mut candidates.targets[candidates.replicas_count..], now);

@@ -394,7 +394,8 @@ impl Scan {
 
     /// Sends a request that only reads, if possible to a replica of the rows.
     pub(super) async fn send(&self, request: DataRequest) -> Result<ClientResponse, Error> {
-        let (engine, class) = (&self.client.engine, self.info.spec.class);
+        let engine = &self.client.engine;
+        let class = self.info.spec.class;
         let partition = match self.request.scope.clone() {
             ScanScope::Collection(collection) => {
                 Some(Place { keyspace: self.info.id, collection, key: Bytes::new() }.partition(class))
@@ -404,7 +405,8 @@ impl Scan {
         };
 
         engine.refresh_routes(class);
-        let (request, deadline) = (ClientRequest::Data(request), engine.deadline(self.deadline));
+        let request = ClientRequest::Data(request);
+        let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
         let call = Call { request, repeat: Repeat::Reads, partition, deadline, again: false };
         let response = engine.send_request(session.grant(), call).await;
@@ -492,7 +494,8 @@ impl<R> Stream for Rows<R> {
                     continue;
                 };
                 if row.is_err() {
-                    (this.ended, this.ready) = (true, VecDeque::new());
+                    this.ended = true;
+                    this.ready = VecDeque::new();
                 }
                 return Poll::Ready(Some(row));
             }

@@ -64,7 +64,8 @@ impl SigningKey {
     /// password.
     #[must_use]
     pub fn to_jwk(&self) -> String {
-        let [x, d] = [self.public, self.seed].map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
+        let x = URL_SAFE_NO_PAD.encode(self.public);
+        let d = URL_SAFE_NO_PAD.encode(self.seed);
         json!({ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": self.id(), "x": x, "d": d }).to_string()
     }
 

@@ -120,7 +120,8 @@ macro_rules! handle {
                 &self,
                 operation: shoal_protocol::object::Operation,
             ) -> impl Future<Output = Result<shoal_protocol::client::Written, crate::error::Error>> + use<> {
-                let (key, operation) = (self.key.clone(), crate::nested::wrap(&self.path, operation));
+                let key = self.key.clone();
+                let operation = crate::nested::wrap(&self.path, operation);
                 async move { key.operate(operation).await }
             }
         }

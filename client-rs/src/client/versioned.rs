@@ -236,7 +236,8 @@ impl Versioned {
         let first = self.read().await?;
 
         // A refused write changes the stored row, too.
-        let (this, mut shown) = (self.clone(), first.version);
+        let this = self.clone();
+        let mut shown = first.version;
         let later = changes.filter_map(move |event| {
             ready(match event {
                 Ok(WatchEvent::Changed(row)) if std::mem::replace(&mut shown, row.version) != row.version => {

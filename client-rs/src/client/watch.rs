@@ -178,7 +178,8 @@ impl WatchSender for NativeSender {
                 sleep(pause).await;
             }
             engine.refresh_routes(info.spec.class);
-            let (request, deadline) = (ClientRequest::Data(part.request), engine.deadline(part.wait));
+            let request = ClientRequest::Data(part.request);
+            let deadline = engine.deadline(part.wait);
             let session = engine.session(deadline).await?;
             let call = Call { request, repeat: Repeat::Reads, partition, deadline, again: false };
             let response = engine.send_request(session.grant(), call).await;

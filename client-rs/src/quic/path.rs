@@ -47,7 +47,8 @@ async fn monitor(connection: Connection, endpoint: Endpoint, config: ClientConfi
     let received_count = || connection.stats().udp_rx.datagrams;
 
     while connection.close_reason().is_none() {
-        let (sent, received) = (sent_count(), received_count());
+        let sent = sent_count();
+        let received = received_count();
         let is_silent = || received_count() == received && connection.close_reason().is_none();
         sleep(LOOK_EVERY).await;
         if sent_count() == sent || !is_silent() {

@@ -80,7 +80,8 @@ async fn a_node_of_the_pinned_ca_is_trusted_and_data_arrives() {
 
 #[tokio::test]
 async fn nodes_of_another_ca_and_client_certificates_are_not_trusted() {
-    let (ours, theirs) = (Ca::new(), Ca::new());
+    let ours = Ca::new();
+    let theirs = Ca::new();
     for to in [
         theirs.serve(NODE_SERVER_NAME, &[&theirs]),
         theirs.serve(NODE_SERVER_NAME, &[&theirs, &ours]),
@@ -103,7 +104,8 @@ async fn an_address_that_does_not_resolve_is_unreachable() {
 #[tokio::test]
 async fn a_connection_is_closed_before_its_idle_timeout_when_the_port_of_the_client_changes() {
     let ca = Ca::new();
-    let (dial, to) = (QuicDial::new(ca.pin()).unwrap(), ca.serve(NODE_SERVER_NAME, &[&ca]));
+    let dial = QuicDial::new(ca.pin()).unwrap();
+    let to = ca.serve(NODE_SERVER_NAME, &[&ca]);
     let connection = dial.connect(to).await.unwrap();
     let mut stream = dial.stream(connection.clone()).await.unwrap();
     stream.writer.write_all(b"hello").await.unwrap();

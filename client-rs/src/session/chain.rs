@@ -53,7 +53,8 @@ impl Chain {
         if self.count > PLACES_MAX {
             // All dots are different, so this removes at least half of the places, and happens rarely.
             self.by_hash.retain(|_, last| *last + PLACES_MAX as u64 / 2 > dot);
-            (self.count, self.has_forgotten) = (self.by_hash.len(), true);
+            self.count = self.by_hash.len();
+            self.has_forgotten = true;
         }
     }
 
@@ -69,7 +70,8 @@ impl Chain {
 
     /// Returns SipHash-1-3 of a place. Stored sessions contain it, so it must never change.
     fn hash(&self, place: &Place) -> u64 {
-        let (keyspace, length) = (place.keyspace.0.to_be_bytes(), (place.collection.len() as u64).to_be_bytes());
+        let keyspace = place.keyspace.0.to_be_bytes();
+        let length = (place.collection.len() as u64).to_be_bytes();
         let mut hasher = SipHasher13::new_with_key(&self.hash_key);
         for part in [&keyspace[..], &length, &place.collection, &place.key] {
             hasher.write(part);

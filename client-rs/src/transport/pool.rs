@@ -279,7 +279,8 @@ impl Pool {
                     let mut nodes = locked(&self.nodes);
                     for known in [address.as_str(), target.name()] {
                         let node = nodes.entry(known.into()).or_default();
-                        (node.id, node.distance) = (Some(connection.welcome().node), connection.distance());
+                        node.id = Some(connection.welcome().node);
+                        node.distance = connection.distance();
                     }
                     return Ok(connection.with_token(token.clone()));
                 }

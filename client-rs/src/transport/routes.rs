@@ -198,7 +198,8 @@ mod tests {
     #[test]
     fn one_caller_fetches_routes_that_are_missing_old_or_outdated() {
         let (table, pool) = table();
-        let (start, soon) = (Instant(0), Instant(0) + DOUBTED_AFTER);
+        let start = Instant(0);
+        let soon = Instant(0) + DOUBTED_AFTER;
         assert!(table.wants(CLASS, start));
         assert!(!table.wants(CLASS, start), "another caller is already fetching them");
         table.not_learned(CLASS);

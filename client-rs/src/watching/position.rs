@@ -72,7 +72,8 @@ fn text_of(bytes: &[u8]) -> String {
 
 fn bytes_of(text: &str) -> Option<Vec<u8>> {
     let Some(text) = text.strip_prefix(COMPRESSED) else { return URL_SAFE_NO_PAD.decode(text).ok() };
-    let (compressed, mut bytes) = (URL_SAFE_NO_PAD.decode(text).ok()?, Vec::new());
+    let compressed = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let mut bytes = Vec::new();
     ZlibDecoder::new(&compressed[..]).take(POSITION_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     Some(bytes)
 }

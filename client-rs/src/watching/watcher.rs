@@ -106,7 +106,8 @@ impl<S: WatchSender> Watcher<S> {
     /// `config`: the position belongs to another watch.
     pub fn new(sender: S, name: KeyspaceName, place: Place, below: bool, from: WatchFrom) -> Result<Self, Error> {
         let keyspace = place.keyspace;
-        let (mut position, mut must_restart) = (WatchPosition::new(name, place, below, from != WatchFrom::Now), false);
+        let mut position = WatchPosition::new(name, place, below, from != WatchFrom::Now);
+        let mut must_restart = false;
         if let WatchFrom::Position(stored) = from {
             if !stored.has_address_of(&position) {
                 return Err(Error::Config {
@@ -116,7 +117,8 @@ impl<S: WatchSender> Watcher<S> {
             must_restart = stored.place.keyspace != keyspace || stored.stages.iter().any(lacks_cursor);
             position = stored;
         }
-        let (idle, began) = (all_idle(&position), Instant::now());
+        let idle = all_idle(&position);
+        let began = Instant::now();
         let (in_flight, preparing, failing, receipts) = Default::default();
         Ok(Self { sender, keyspace, idle, position, must_restart, in_flight, preparing, failing, receipts, began })
     }
@@ -150,7 +152,8 @@ impl<S: WatchSender> Watcher<S> {
     }
 
     fn send_due(&mut self) {
-        let (now, is_beginning) = (Instant::now(), self.position.stages.iter().any(lacks_cursor));
+        let now = Instant::now();
+        let is_beginning = self.position.stages.iter().any(lacks_cursor);
         let preparing_max = if is_beginning { BEGINNING_MAX } else { LISTING_MAX };
         for (part, refresh_at) in std::mem::take(&mut self.idle) {
             let stage = self.position.stages[usize::from(part)].clone();
@@ -171,7 +174,8 @@ impl<S: WatchSender> Watcher<S> {
 
     fn send(&mut self, part: u16, stage: Stage, wait: Option<Duration>) {
         let watching = Watching { place: self.position.place.clone(), stage };
-        let (mut request, partition) = (watching.request(), (self.position.stages.len() > 1).then_some(part));
+        let mut request = watching.request();
+        let partition = (self.position.stages.len() > 1).then_some(part);
         if let DataRequest::Watch(watch) = &mut request {
             watch.partition = partition;
         } else if let (DataRequest::Scan(scan), Some(index)) = (&mut request, partition) {

@@ -241,7 +241,8 @@ impl Held {
     /// Forgets what holds for one connection only.
     pub(super) fn disconnected(&mut self) {
         for (_, progress) in self.collections.iter_mut() {
-            (progress.is_forbidden, progress.again_at) = (false, None);
+            progress.is_forbidden = false;
+            progress.again_at = None;
         }
     }
 }

@@ -195,7 +195,8 @@ impl Minter {
     pub(super) fn witness(&mut self, bound: &[(EntryId, Dot)]) -> Option<Witness> {
         let last = bound.iter().map(|(_, dot)| *dot).max()?;
         let entry = bound.iter().map(|(id, _)| *id).fold(self.last_entry, EntryId::max);
-        (self.witnessed, self.last_entry) = (Some(last.actor), entry);
+        self.witnessed = Some(last.actor);
+        self.last_entry = entry;
         Some(Witness { actor: last.actor, dot: last.n, entry })
     }
 }

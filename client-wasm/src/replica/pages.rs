@@ -91,7 +91,8 @@ impl Pages {
     /// Calls `visit` with each row of a collection, in order.
     pub(super) fn each_row(&self, collection: &Collection, mut visit: impl FnMut(EncodedRow<'_>)) {
         for (_, page) in self.of(collection) {
-            let (page, mut at) = (page.to_vec(), 0);
+            let page = page.to_vec();
+            let mut at = 0;
             while let Some((row, end)) = row_at(&page, at) {
                 visit(row);
                 at = end;
@@ -134,11 +135,15 @@ impl Pages {
     /// Divides the draft near its middle, unless it has only one row.
     fn split_draft(&mut self) {
         let Some(Draft { start, bytes, .. }) = self.draft.take() else { return };
-        let (mut at, mut cut, mut first_key) = (0, 0, &[][..]);
+        let mut at = 0;
+        let mut cut = 0;
+        let mut first_key = &[][..];
         while cut < bytes.len() / 2
             && let Some(([key, ..], end)) = row_at(&bytes, at)
         {
-            (cut, first_key, at) = (at, key, end);
+            cut = at;
+            first_key = key;
+            at = end;
         }
         if cut == 0 {
             return self.publish(start, &bytes);
@@ -211,7 +216,9 @@ mod tests {
             batches in vec(vec((0..2_u8, 0..24_u8, option::weighted(0.6, 0..250_usize)), 0..12), 0..12),
         ) {
             let collection = |name| Collection { keyspace: KeyspaceId(1), name: vec![name].into() };
-            let (mut pages, mut stored, mut model) = (Pages::default(), Pages::default(), BTreeMap::new());
+            let mut pages = Pages::default();
+            let mut stored = Pages::default();
+            let mut model = BTreeMap::new();
             for batch in batches {
                 for (name, key, bytes) in batch {
                     let place = Place { key: vec![key].into(), ..collection(name).start() };

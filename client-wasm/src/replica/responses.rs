@@ -262,7 +262,9 @@ impl Replica {
             out.push(Effect::Changed(place));
         }
         let Some(progress) = self.held.collections.get_mut(&collection) else { return };
-        (progress.cursor, progress.is_forbidden, progress.again_at) = (Some(cursor), false, None);
+        progress.cursor = Some(cursor);
+        progress.is_forbidden = false;
+        progress.again_at = None;
         self.journal.note(Record::Collection(collection.clone()));
         if progress.listed != progress.range {
             progress.listed = progress.range.clone();
@@ -297,7 +299,8 @@ impl Replica {
             out.push(Effect::CollectionChanged(collection.clone()));
         }
         if progress.range.overlap(&range) != range {
-            (progress.cursor, progress.again_at) = (None, None);
+            progress.cursor = None;
+            progress.again_at = None;
             if self.delivery.is_connected() {
                 out.push(Effect::Watch { collection: collection.clone(), cursor: None });
             }

@@ -42,7 +42,8 @@ fn collection(name: &'static str) -> Collection {
 }
 
 fn place(collection: &'static str, key: &'static str) -> Place {
-    let (collection, key) = (Bytes::from_static(collection.as_bytes()), Bytes::from_static(key.as_bytes()));
+    let collection = Bytes::from_static(collection.as_bytes());
+    let key = Bytes::from_static(key.as_bytes());
     Place { keyspace: KeyspaceId(1), collection, key }
 }
 
@@ -221,7 +222,8 @@ fn a_reading_replaces_what_it_read_and_what_this_replica_wrote() {
 
 #[test]
 fn a_reset_at_a_crowded_key_takes_the_additions_that_it_has_seen() {
-    let ((mut server, mut browser), (_, mut other)) = (pair(), pair());
+    let (mut server, mut browser) = pair();
+    let (_, mut other) = pair();
     server.limits.crowd_sessions_max = 1;
     other.write(&note(), add(5));
     other.settle(&mut server);
@@ -233,13 +235,16 @@ fn a_reset_at_a_crowded_key_takes_the_additions_that_it_has_seen() {
 
 #[test]
 fn a_reset_does_not_take_an_addition_that_its_tab_had_not_shown() {
-    let ((mut server, mut browser), (_, mut other)) = (pair(), pair());
-    let [old, new] = [5, 3].map(|by| {
+    let (mut server, mut browser) = pair();
+    let (_, mut other) = pair();
+    let mut add_and_read = |by| {
         other.write(&note(), add(by));
         other.settle(&mut server);
         browser.settle(&mut server);
         Basis::Reading(browser.replica.read(&note()).unwrap().context)
-    });
+    };
+    let old = add_and_read(5);
+    let new = add_and_read(3);
     let refused = browser.write_on(&note(), Operation::CounterReset, old);
     assert_eq!(browser.outcomes[&refused], [Outcome::NotTaken(WriteError::Unmet(RequestError::CounterChanged))]);
     browser.write_on(&note(), Operation::CounterReset, new);

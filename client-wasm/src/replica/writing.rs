@@ -56,7 +56,8 @@ impl Replica {
         let LocalWrite { id, place, mut operation, basis, level } = write;
         let unknown = WriteError::UnknownKeyspace { keyspace: place.keyspace };
         let info = self.keyspace(place.keyspace).ok_or(unknown)?;
-        let (keyspace, spec) = (info.name.clone(), info.spec);
+        let keyspace = info.name.clone();
+        let spec = info.spec;
         spec.prepare(&mut operation, now.wall).map_err(|error| WriteError::Invalid { reason: error.to_string() })?;
         self.clock = self.clock.next_write(now.wall);
 
@@ -76,7 +77,8 @@ impl Replica {
                 changes = shown.changes(&operation, now.wall);
             } else if !is_told && reading.is_none() {
                 // A state that was fetched once may be outdated, and must not refuse a write that reads first.
-                (changes, shown) = (vec![Path::new()], Object::default());
+                changes = vec![Path::new()];
+                shown = Object::default();
             }
             for path in operation.marked_fields() {
                 changes.push(path.to_vec());

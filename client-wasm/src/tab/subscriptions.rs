@@ -74,7 +74,8 @@ impl Tab {
     }
 
     fn begin_listing(&mut self, collection: &Collection) {
-        let (held, own) = (self.replica.held_keys(collection), self.replica.own_keys(collection));
+        let held = self.replica.held_keys(collection);
+        let own = self.replica.own_keys(collection);
         if let Some(subscription) = self.subscription(collection) {
             // Only held keys can turn out to be gone. Without any, the listing can be interrupted and continue from its cursor.
             subscription.unnamed = (!held.is_empty()).then_some(held);
@@ -163,7 +164,8 @@ impl Tab {
         // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
         // stored either.
         let cursor = subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
-        let (mut rows, mut end) = (Vec::with_capacity(events.len()), None);
+        let mut rows = Vec::with_capacity(events.len());
+        let mut end = None;
         for event in events {
             if let WatchEvent::Changed(row) = event {
                 subscription.unnamed.as_mut().map(|unnamed| unnamed.remove(&row.key));

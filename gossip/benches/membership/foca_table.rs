@@ -45,7 +45,8 @@ pub(crate) fn print(options: &Options) {
 
 fn row<P: Protocol>(name: &str, options: &Options, make: impl Fn(usize, u64) -> Network<P>) -> Vec<String> {
     let quiet = |count| measure(&mut make(count, 1), Duration::from_secs(120));
-    let (five, fifty) = (quiet(5), quiet(50));
+    let five = quiet(5);
+    let fifty = quiet(50);
     let deaths: Vec<_> =
         (0..20).filter_map(|seed| kill_one(&mut make(options.anomaly_members, seed), Duration::from_secs(1))).collect();
     let middle = |part: fn(&Detection) -> f64| format!("{:.1}", median(&deaths.iter().map(part).collect::<Vec<_>>()));

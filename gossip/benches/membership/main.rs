@@ -65,7 +65,9 @@ fn main() {
     let mut options = Options::parse();
     if options.quick {
         options.members.retain(|count| *count <= 50);
-        (options.repeats, options.every_cell, options.anomaly_members) = (10, 23, 48);
+        options.repeats = 10;
+        options.every_cell = 23;
+        options.anomaly_members = 48;
     }
 
     let wants = |part| options.only.is_empty() || options.only.contains(&part);

@@ -105,7 +105,9 @@ impl Description {
 
         let mut reader = Reader::new(bytes);
         let mut text = || reader.text(TEXT_BYTES_MAX).map(str::to_owned);
-        let (name, zone, software) = (text()?, text()?, text()?);
+        let name = text()?;
+        let zone = text()?;
+        let software = text()?;
 
         let member = Member {
             node,

@@ -220,7 +220,8 @@ impl<P: Protocol> Network<P> {
     pub fn release(&mut self, index: usize) {
         let seat = &mut self.seats[index];
         seat.mode = Mode::Running;
-        let (arrivals, departures) = (std::mem::take(&mut seat.arrivals), std::mem::take(&mut seat.departures));
+        let arrivals = std::mem::take(&mut seat.arrivals);
+        let departures = std::mem::take(&mut seat.departures);
         for departure in departures {
             self.depart(index, departure);
         }
@@ -238,7 +239,9 @@ impl<P: Protocol> Network<P> {
     /// Restarts a member with a protocol that knows no other member.
     pub fn restart(&mut self, index: usize, protocol: P) {
         let seat = &mut self.seats[index];
-        (seat.protocol, seat.mode, seat.wake) = (protocol, Mode::Running, None);
+        seat.protocol = protocol;
+        seat.mode = Mode::Running;
+        seat.wake = None;
         self.schedule(index);
     }
 

@@ -23,7 +23,8 @@ struct Chaos {
 
 impl Chaos {
     fn step(&mut self) {
-        let (one, other) = (self.network.chance(COUNT), self.network.chance(COUNT));
+        let one = self.network.chance(COUNT);
+        let other = self.network.chance(COUNT);
         match self.network.chance(11) {
             0 => self.network.cut(one, other),
             1 => self.network.partition(|index| index == one),
@@ -94,7 +95,8 @@ fn play(seed: u64) {
         // A member that was restarted while cut off meets its seed again, as its host would arrange. Other
         // members get no help.
         if lives.contains(&index) {
-            let (own, seed) = (network.protocol(index).own().clone(), network.protocol(0).own().clone());
+            let own = network.protocol(index).own().clone();
+            let seed = network.protocol(0).own().clone();
             network.act(index, |list, now, out| feed(list, now, Input::Met(seed), out));
             network.act(0, |list, now, out| feed(list, now, Input::Met(own), out));
         }

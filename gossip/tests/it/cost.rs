@@ -13,7 +13,8 @@ fn load(count: usize) -> Load {
 
 #[test]
 fn a_member_sends_about_as_much_in_a_cluster_of_fifty_as_in_one_of_five() {
-    let (five, fifty) = (load(5), load(50));
+    let five = load(5);
+    let fifty = load(50);
     assert!(five.bytes > 20.0, "{five:?}");
     assert!(fifty.bytes <= 1.3 * five.bytes && fifty.messages <= 1.3 * five.messages, "{five:?} {fifty:?}");
     assert!(fifty.wire_bytes() <= 4096.0, "{fifty:?}");

@@ -17,7 +17,8 @@ fn deaths(config: &GossipConfig, count: usize, repeats: u64) -> Vec<Detection> {
 fn the_first_probe_of_a_dead_member_comes_as_early_as_swim_expects() {
     let deaths = deaths(&GossipConfig::default(), 16, 150);
     let first: Vec<_> = deaths.iter().map(|death| death.first_probe_periods).collect();
-    let (mean, expected) = (mean(&first), 1.0 / (1.0 - (1.0 - 1.0 / 15f64).powi(15)));
+    let mean = mean(&first);
+    let expected = 1.0 / (1.0 - (1.0 - 1.0 / 15f64).powi(15));
     assert!((mean - expected).abs() < 0.2, "{mean} instead of {expected}");
 }
 
@@ -33,8 +34,10 @@ fn every_member_is_probed_within_two_rounds() {
 #[test]
 fn lifeguard_detects_a_death_as_soon_as_plain_swim() {
     let plain = GossipConfig::plain_swim();
-    let down = |config| median(&deaths(config, 32, 15).iter().map(|death| death.down).collect::<Vec<_>>());
-    let (lifeguard, plain) = (down(&GossipConfig::default()), down(&plain));
+    let down =
+        |config: &GossipConfig| median(&deaths(config, 32, 15).iter().map(|death| death.down).collect::<Vec<_>>());
+    let lifeguard = down(&GossipConfig::default());
+    let plain = down(&plain);
     assert!(lifeguard <= plain * 1.1, "{lifeguard} against {plain} periods");
 }
 
@@ -44,6 +47,7 @@ fn news_takes_at_most_two_and_a_half_times_as_long_in_a_cluster_eight_times_as_l
         let mut network = cluster(&GossipConfig::default(), count, 1);
         median(&(0..9).map(|_| spread(&mut network).expect("all learn of it")).collect::<Vec<_>>())
     };
-    let (few, many) = (time(8), time(64));
+    let few = time(8);
+    let many = time(64);
     assert!(many <= 2.5 * few, "{few} s, {many} s");
 }

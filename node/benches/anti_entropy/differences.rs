@@ -42,7 +42,9 @@ pub(crate) fn run(options: &Options) -> Outcome<()> {
             pair.restart(side, pair.sides[side].disk.copy());
         }
 
-        let (cpu_before, read_before, wire_before) = (cpu().all, pair.sides[1].disk.read_bytes(), pair.wire_bytes);
+        let cpu_before = cpu().all;
+        let read_before = pair.sides[1].disk.read_bytes();
+        let wire_before = pair.wire_bytes;
         pair.connect(0);
         pair.run();
         let cpu = cpu().all - cpu_before;

@@ -22,7 +22,8 @@ pub(crate) fn cpu() -> Cpu {
         let time = clock_gettime(clock);
         Duration::from_secs(time.tv_sec.unsigned_abs()) + Duration::from_nanos(time.tv_nsec.unsigned_abs())
     };
-    let (own, all) = (read(ClockId::ThreadCPUTime), read(ClockId::ProcessCPUTime));
+    let own = read(ClockId::ThreadCPUTime);
+    let all = read(ClockId::ProcessCPUTime);
     Cpu { all, others: all.saturating_sub(own) }
 }
 

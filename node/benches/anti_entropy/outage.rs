@@ -50,13 +50,11 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
         let of = |figure: fn(&Measured) -> f64| {
             median(rounds.iter().map(|round| figure(&round.phases[at]) / figure(&round.phases[0])))
         };
-        let [rate, middle, tail, longest, cpu] = [
-            of(Measured::per_second),
-            of(|of| of.at(0.5)),
-            of(|of| of.at(0.99)),
-            of(|of| of.at(1.0)),
-            of(Measured::cpu_us),
-        ];
+        let rate = of(Measured::per_second);
+        let middle = of(|of| of.at(0.5));
+        let tail = of(|of| of.at(0.99));
+        let longest = of(|of| of.at(1.0));
+        let cpu = of(Measured::cpu_us);
         println!("| **{what}** | {rate:.2} | {middle:.2} | {tail:.2} | {longest:.2} | {cpu:.2} | |");
     }
 

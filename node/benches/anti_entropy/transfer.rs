@@ -68,7 +68,9 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
         println!("| {what} | {} | {} |", cells.join(" | "), puts.errors + gets.errors);
     }
     let ratio = |figure: fn(&Measured) -> f64| [0, 1].map(|kind: usize| figure(&during[kind]) / figure(&before[kind]));
-    let (rates, medians, tails) = (ratio(Measured::per_second), ratio(|of| of.at(0.5)), ratio(|of| of.at(0.99)));
+    let rates = ratio(Measured::per_second);
+    let medians = ratio(|of| of.at(0.5));
+    let tails = ratio(|of| of.at(0.99));
     let cells = [0, 1].map(|kind: usize| format!("{:.2} | {:.2} | {:.2}", rates[kind], medians[kind], tails[kind]));
     println!("| **while / before** | {} | |", cells.join(" | "));
     Ok(())

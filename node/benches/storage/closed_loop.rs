@@ -73,7 +73,8 @@ pub(crate) fn puts(
     let usage = Usage::now();
     let written = system.written();
     let start = Instant::now();
-    let (mut in_flight, mut held) = (VecDeque::<Waiting>::new(), BTreeMap::<(Instant, u64), Instant>::new());
+    let mut in_flight = VecDeque::<Waiting>::new();
+    let mut held = BTreeMap::<(Instant, u64), Instant>::new();
     let mut idle = writers as u64;
     let mut taken = 0;
     let mut done = 0;
@@ -93,7 +94,8 @@ pub(crate) fn puts(
             };
             let Taken { sequence, hold } = system.put(put?)?;
             in_flight.push_back(Waiting { sequence, since: now, due: now + hold });
-            (idle, taken) = (idle - 1, taken + 1);
+            idle = idle - 1;
+            taken = taken + 1;
         }
         if in_flight.is_empty() && held.is_empty() {
             break;
@@ -110,7 +112,8 @@ pub(crate) fn puts(
         while let Some(entry) = held.first_entry().filter(|entry| entry.key().0 <= now) {
             let micros = u64::try_from((now - entry.remove()).as_micros()).unwrap_or(u64::MAX);
             latency.saturating_record(micros);
-            (idle, done) = (idle + 1, done + 1);
+            idle = idle + 1;
+            done = done + 1;
         }
     }
 

@@ -145,7 +145,8 @@ fn overwrite(path: &Path, keys: &mut Keys, options: &Options) -> Outcome<Overwri
     let written = store.written().since(before);
     let flushed = store.flushed;
     drop(store);
-    let (file_bytes, allocated_bytes) = (rows_bytes(path)?, allocated_bytes(path)?);
+    let file_bytes = rows_bytes(path)?;
+    let allocated_bytes = allocated_bytes(path)?;
     Ok(Overwrites { times: options.overwrites, measured, written, flushed, file_bytes, allocated_bytes })
 }
 

@@ -5,8 +5,6 @@
 //! system, because a later measurement may flush the puts of an earlier one. Ratios are computed within a
 //! round; the printed values are medians over the rounds.
 
-use std::time::Duration;
-
 use crate::closed_loop::Measured;
 use crate::lasting::{Lasting, Opening, Restart};
 use crate::rounds::{Rounds, Totals, Who, per_second};
@@ -126,7 +124,9 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
     );
 
     let opening = |Opening { open, first_put, cpu }: &Opening| {
-        let [open, first_put, cpu] = [open, first_put, cpu].map(Duration::as_secs_f64);
+        let open = open.as_secs_f64();
+        let first_put = first_put.as_secs_f64();
+        let cpu = cpu.as_secs_f64();
         format!("open in {open:.3} s ({cpu:.3} s of CPU), first put durable at {first_put:.3} s")
     };
     println!("after SIGKILL with an empty WAL: {}", opening(&restart.empty));
@@ -202,7 +202,8 @@ fn live_bytes(lasting: &Lasting) -> f64 {
 /// Returns the median of the ratios within each round.
 fn ratio(rounds: &Rounds, of: Who, over: Who, writers: usize) -> Option<f64> {
     let rate = |run: &Measured| per_second(run.count, run.time);
-    let (of, over) = (rounds.puts.get(&(of, writers))?, rounds.puts.get(&(over, writers))?);
+    let of = rounds.puts.get(&(of, writers))?;
+    let over = rounds.puts.get(&(over, writers))?;
     Some(median(of.iter().zip(over).map(|(of, over)| rate(of) / rate(over))))
 }
 

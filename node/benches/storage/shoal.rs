@@ -156,7 +156,8 @@ impl ShoalStore {
                 is_over = requested.is_multiple_of(64) && start.elapsed() >= time;
                 let key = keys.random_key();
                 if self.respond(&key)? {
-                    (count, hits) = (count + 1, hits + 1);
+                    count = count + 1;
+                    hits = hits + 1;
                 } else {
                     *waiting.entry(key).or_default() += 1;
                     idle -= 1;

@@ -195,7 +195,8 @@ impl Account {
     /// Returns whether this tenant holds so much more than the limit that its unread responses must be dropped.
     #[must_use]
     pub fn is_far_above_limit(&self) -> bool {
-        let (bytes_max, own) = (self.0.budget.bytes_max, self.memory());
+        let bytes_max = self.0.budget.bytes_max;
+        let own = self.memory();
         let far_above = bytes_max.saturating_add(EXCESS_BYTES_MIN.max(bytes_max / 2));
         own.subject > far_above || (own.credential / 2 > far_above && !is_small(bytes_max, own.subject))
     }
@@ -355,7 +356,8 @@ mod tests {
     #[test]
     fn one_client_can_use_the_whole_budget_without_locking_out_others() {
         let budget = Budget::new(3_200);
-        let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
+        let hog = budget.account("hog");
+        let other = budget.account("other");
         let all = hog.reserve(3_200).unwrap();
         assert!(hog.reserve(1).is_none());
         let small = other.reserve(100).unwrap();
@@ -372,7 +374,8 @@ mod tests {
     #[test]
     fn a_client_above_the_limit_leaves_the_reserve_to_others() {
         let budget = Budget::new(3_200);
-        let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
+        let hog = budget.account("hog");
+        let other = budget.account("other");
         let mut responses = hog.reservation();
         responses.set(10_000);
         assert!(!hog.has_capacity(0) && other.has_capacity(100) && !other.has_capacity(101));
@@ -384,8 +387,10 @@ mod tests {
     fn a_few_clients_can_each_overdraw_one_reservation() {
         let budget = Budget::new(1_000);
         let _all = budget.account("hog").reserve(1_000).unwrap();
-        let [mut first, mut again, mut second, mut third] =
-            ["a", "a", "b", "c"].map(|name| budget.account(name).reservation());
+        let mut first = budget.account("a").reservation();
+        let mut again = budget.account("a").reservation();
+        let mut second = budget.account("b").reservation();
+        let mut third = budget.account("c").reservation();
         assert!(first.overdraw_to(2_000) && first.overdraw_to(OVERDRAFT_BYTES));
         assert!(!first.overdraw_to(OVERDRAFT_BYTES + 1) && !again.overdraw_to(2_000));
         assert!(second.overdraw_to(2_000) && !third.overdraw_to(2_000));

@@ -393,7 +393,8 @@ impl<T: Copy> Coordinator<T> {
         self.metrics.noted.add(&noted);
 
         // Send what the operation has asked for.
-        let (now, tenant) = (cluster.now.instant, Some(entry.reservation.account().tenant()));
+        let now = cluster.now.instant;
+        let tenant = Some(entry.reservation.account().tenant());
         for (outgoing, is_awaited) in requests.drain(..) {
             let OutgoingRequest { to, request_id, horizon, .. } = outgoing;
             let request = &outgoing.request;

@@ -199,7 +199,8 @@ impl TombstoneGc {
     fn purge(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         if self.is_sweeping && view.own.purged == self.horizon {
             tracing::debug!(horizon = self.horizon.0, "tombstone GC: purge finished");
-            (self.record.swept, self.is_sweeping) = (self.horizon, false);
+            self.record.swept = self.horizon;
+            self.is_sweeping = false;
         } else if self.must_purge() && !self.is_sweeping {
             tracing::debug!(horizon = self.horizon.0, "tombstone GC: purge started");
             self.is_sweeping = true;

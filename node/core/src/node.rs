@@ -219,7 +219,9 @@ impl Node {
         let spreading = home.blobs.get(SPREADING_BLOB).map(AsRef::as_ref);
         let metadata =
             ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), &home.blobs, spreading)?;
-        let [refills, scrub, keys] = [REFILLS_BLOB, SCRUB_BLOB, ISSUERS_BLOB].map(|name| home.blobs.get(name).cloned());
+        let refills = home.blobs.get(REFILLS_BLOB).cloned();
+        let scrub = home.blobs.get(SCRUB_BLOB).cloned();
+        let keys = home.blobs.get(ISSUERS_BLOB).cloned();
         let notes = home.blobs.get(PROCESSES_BLOB).cloned();
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
         let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
@@ -239,7 +241,8 @@ impl Node {
             DirectoryCheck::open(notes.as_deref(), config.boot_nonce, stores.iter().map(Store::synced).collect())?;
 
         // Create the modules.
-        let (mut gossip_seed, mut repair_seed) = ([0; 32], [0; 32]);
+        let mut gossip_seed = [0; 32];
+        let mut repair_seed = [0; 32];
         rng.fill_bytes(&mut gossip_seed);
         rng.fill_bytes(&mut repair_seed);
         let own = config.member(Vec::new(), Vec::new());

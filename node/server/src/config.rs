@@ -179,12 +179,15 @@ impl Settings {
     /// # Errors
     /// `ConfigError::Missing`.
     pub fn certificate(&self) -> Result<Option<CertificateFiles>, ConfigError> {
-        let [certificate, key, ca] = [&self.cert_file, &self.key_file, &self.ca_file];
+        let certificate = &self.cert_file;
+        let key = &self.key_file;
+        let ca = &self.ca_file;
         if [certificate, key, ca].into_iter().all(Option::is_none) {
             return Ok(None);
         }
         let named = |file: &Option<PathBuf>, setting| file.clone().ok_or(ConfigError::Missing { setting });
-        let (certificate, key) = (named(certificate, "cert_file")?, named(key, "key_file")?);
+        let certificate = named(certificate, "cert_file")?;
+        let key = named(key, "key_file")?;
         Ok(Some(CertificateFiles { certificate, key, ca: named(ca, "ca_file")? }))
     }
 

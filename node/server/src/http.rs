@@ -156,14 +156,17 @@ impl HttpServer {
     pub(crate) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
         let listener = CountingListener { listener, files: Arc::clone(&self.sockets) };
         let (commands, receiver) = CommandSender::new();
-        let (short_work, event_texts) = (FairSlots::new(1), Arc::default());
+        let short_work = FairSlots::new(1);
+        let event_texts = Arc::default();
         let site = Arc::new(Site { commands, short_work, event_texts, ..self.site.clone() });
         if sender.worker == WorkerId::FIRST {
             spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
         }
         let shares = Rc::clone(&sender.shares);
         spawn_local(receive(receiver, sender));
-        let (secure, access, limit) = (self.secure.clone(), Arc::clone(&self.access), self.limit.clone());
+        let secure = self.secure.clone();
+        let access = Arc::clone(&self.access);
+        let limit = self.limit.clone();
         let acceptor =
             HttpAcceptor { secure, access, routes: Rc::new(Middleware::new(site)), limit, shares: Rc::clone(&shares) };
         shares.spawn(Payer::Listeners, accept(listener, acceptor));
@@ -190,7 +193,9 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
                 let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
                 let is_private = access.is_private(from.ip());
                 let link = HttpConnection { is_private, is_tls: false, proxies, permit: Arc::clone(&permit) };
-                let (secure, routes, shares) = (secure.clone(), Rc::clone(&routes), Rc::clone(&shares));
+                let secure = secure.clone();
+                let routes = Rc::clone(&routes);
+                let shares = Rc::clone(&shares);
                 spawn_local(async move {
                     let conversation = pin!(converse(stream, link, &secure, routes));
                     let is_known = || permit.tenant().is_some() || permit.address().is_some();

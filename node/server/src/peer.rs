@@ -203,7 +203,8 @@ async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Wai
     loop {
         let mut used = Vec::new();
         while let Some(connection) = reach(node, &known, &mut used, connect).await {
-            let (began, address) = (tokio::time::Instant::now(), connection.remote_address());
+            let began = tokio::time::Instant::now();
+            let address = connection.remote_address();
             let end = dialer.link(connection, node, &known.endpoint).await;
             debug!(%node, %address, %end, "link ended");
             known.complaint.borrow_mut().note(&address.to_string(), &end);
@@ -225,7 +226,8 @@ async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
     connect: impl Fn(SocketAddr) -> F,
 ) -> Option<Connection> {
     loop {
-        let (skipped, connect) = (&used.clone(), &connect);
+        let skipped = &used.clone();
+        let connect = &connect;
         let attempt = |(rank, name): (u32, String)| async move {
             tokio::time::sleep(ATTEMPT_DELAY * rank).await;
             for address in resolve(&name).await.into_iter().filter(|address| !skipped.contains(address)) {
@@ -308,7 +310,8 @@ impl Dialer {
     /// Runs a link to the node's loop with the same index, until it ends. That node's kernel chooses the loop by a hash of
     /// both addresses, so this dials from one port after the other (docs/decisions/0080).
     async fn link(&self, first: Connection, node: NodeId, own: &OnceCell<Endpoint>) -> LinkEnd {
-        let (address, mut misses_count) = (first.remote_address(), 0);
+        let address = first.remote_address();
+        let mut misses_count = 0;
         let mut end = self.call(first, DialPurpose::Link { node, misses_count }).await;
         while matches!(end, LinkEnd::OtherLoop) {
             // Without a further socket, any loop will do.

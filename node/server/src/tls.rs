@@ -213,7 +213,8 @@ impl NodeTls {
             let own = Issued { chain: own.chain.clone(), key: own.key.clone_key() };
             dialer_config(Arc::clone(&roots), Some(own), alpn)
         };
-        let (peer_client, gossip_client) = (dials(ALPN_PEER)?, dials(ALPN_GOSSIP)?);
+        let peer_client = dials(ALPN_PEER)?;
+        let gossip_client = dials(ALPN_GOSSIP)?;
         Ok(Self { server: server_config(roots, shown)?, peer_client, gossip_client, ca_pin, certificate })
     }
 }

@@ -46,7 +46,8 @@ impl Phase {
     /// Runs the phase, with one element of `keys` per connection, and returns the measurements and its duration.
     pub(super) async fn run(self, keys: &[Rc<Keys>], bar: &ProgressBar, title: &str) -> (Measured, Duration) {
         let phase = Rc::new(self);
-        let (tasks, mut clients) = (LocalSet::new(), JoinSet::new());
+        let tasks = LocalSet::new();
+        let mut clients = JoinSet::new();
         for (number, keys) in (0..phase.args.clients).zip(keys.iter().cycle().cloned()) {
             let phase = phase.clone();
             clients.spawn_local_on(async move { phase.client(number, &keys).await }, &tasks);
@@ -82,7 +83,8 @@ impl Phase {
             let done = if action == BenchAction::Replace {
                 keys.replace(self.own_key(number, &mut rng), value::bytes(bytes.clone())).await
             } else if action == BenchAction::Pair {
-                let (first, clients) = (self.own_key(number, &mut rng), u64::from(self.args.clients));
+                let first = self.own_key(number, &mut rng);
+                let clients = u64::from(self.args.clients);
                 let second = (first + clients) % (u64::from(self.args.keys) / clients * clients);
                 keys.replace_pair([first, second], value::bytes(bytes.clone())).await
             } else {
@@ -95,7 +97,8 @@ impl Phase {
 
     /// Returns the number of a key that no other client uses, if there are as many keys as clients.
     fn own_key(&self, client: u32, rng: &mut ChaCha8Rng) -> u64 {
-        let (clients, keys) = (u64::from(self.args.clients), u64::from(self.args.keys));
+        let clients = u64::from(self.args.clients);
+        let keys = u64::from(self.args.keys);
         (rng.next_u64() % (keys / clients).max(1) * clients + u64::from(client)) % keys
     }
 

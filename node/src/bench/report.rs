@@ -26,8 +26,10 @@ pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut 
         return subjects.iter().try_for_each(|subject| out.document(&document(args, pids, subject)));
     }
 
-    let (rounds, clients) = (plural(args.rounds, "round"), plural(args.clients, "client"));
-    let (connections, keys) = (plural(args.connections, "connection"), plural(args.keys, "key"));
+    let rounds = plural(args.rounds, "round");
+    let clients = plural(args.clients, "client");
+    let connections = plural(args.connections, "connection");
+    let keys = plural(args.keys, "key");
     out.line(format_args!(
         "{rounds}, {clients} over {connections} to each node, {keys}, {} B values",
         args.value_bytes

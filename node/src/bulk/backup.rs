@@ -196,7 +196,8 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
         vec![["BACKUP", "TYPE", "RECORDS", "DELETED", "BYTES", "STORED", "STATUS"].map(str::to_owned).to_vec()];
     for backup in backups {
         let RecordCounts { records, deleted, bytes } = backup.keyspaces.iter().map(|keyspace| keyspace.counts).sum();
-        let (stored_bytes, status) = (backup.stored_bytes, backup.status());
+        let stored_bytes = backup.stored_bytes;
+        let status = backup.status();
         let kind = if backup.parent.is_some() { "incremental" } else { "full" };
         if out.is_json() {
             out.document(&json!({
@@ -205,7 +206,8 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
                 "bytes": bytes, "stored_bytes": stored_bytes, "left_out": backup.left_out.len(), "keyspaces": backup.keyspaces,
             }))?;
         }
-        let (bytes, stored) = (HumanBytes(bytes), HumanBytes(stored_bytes));
+        let bytes = HumanBytes(bytes);
+        let stored = HumanBytes(stored_bytes);
         let cells: [&dyn ToString; _] = [&backup.id, &kind, &records, &deleted, &bytes, &stored, &status];
         rows.push(cells.map(ToString::to_string).to_vec());
     }

@@ -225,7 +225,8 @@ impl FileSink {
         if state.complete {
             return replacement.commit();
         }
-        let (path, partial) = (self.path.display(), replacement.partial.display());
+        let path = self.path.display();
+        let partial = replacement.partial.display();
         note(format_args!("note: {path} was not written; the incomplete export is in {partial}"));
         Ok(())
     }

@@ -75,7 +75,8 @@ impl Links {
 
         let Some(&own) = self.regions.get(&node) else { return faults };
         for (&peer, &region) in self.regions.iter().filter(|(_, region)| **region != own) {
-            let (link, delay) = (faults.entry(peer).or_default(), round_trip(own, region) / 2);
+            let link = faults.entry(peer).or_default();
+            let delay = round_trip(own, region) / 2;
             link.outgoing.delay += delay;
             link.incoming.delay += delay;
         }
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn an_isolated_group_keeps_its_own_links_and_a_delay_ends_no_cut() {
-        let ([a, b, c], mut links) = (nodes(), Links::default());
+        let [a, b, c] = nodes();
+        let mut links = Links::default();
         links.isolate(&[a, b], &nodes());
         links.inject(Fault::Delay, a, &nodes());
         assert_eq!([links.is_cut(a, b), links.is_cut(a, c), links.is_cut(b, c)], [false, true, true]);
@@ -119,7 +121,8 @@ mod tests {
 
     #[test]
     fn healing_keeps_the_distance_between_regions() {
-        let ([a, b, c], mut links) = (nodes(), Links::default());
+        let [a, b, c] = nodes();
+        let mut links = Links::default();
         for (node, region) in [(a, 0), (b, 0), (c, 1)] {
             links.place(node, region);
         }
@@ -131,7 +134,8 @@ mod tests {
 
     #[test]
     fn both_ends_of_a_one_way_cut_drop_the_same_direction() {
-        let ([a, b, _], mut links) = (nodes(), Links::default());
+        let [a, b, _] = nodes();
+        let mut links = Links::default();
         links.inject(Fault::Deafen, a, &nodes());
         let ends = [links.of(a)[&b], links.of(b)[&a]];
         assert_eq!(ends.map(|end| (end.outgoing.is_cut, end.incoming.is_cut)), [(false, true), (true, false)]);

@@ -71,7 +71,8 @@ impl Storm {
         }
 
         let first = (node, kinds[below(kinds.len())]);
-        let (other, fault) = (below(*nodes_count), kinds[below(kinds.len())]);
+        let other = below(*nodes_count);
+        let fault = kinds[below(kinds.len())];
         Round { first, second: (other != node && fault != Fault::Wipe).then_some((other, fault)), lasting }
     }
 }

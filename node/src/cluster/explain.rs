@@ -80,7 +80,8 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
         out.line(format_args!("purged    the history of the writers that ended by {day}"))?;
     }
     for (hint, delta) in &known.hints {
-        let (holder, target) = (known.name(hint.holder), known.name(hint.target));
+        let holder = known.name(hint.holder);
+        let target = known.name(hint.target);
         out.line(format_args!("hint      {holder} keeps for {target}: {}", kept(known, delta)))?;
     }
     known.pending_handoffs.iter().try_for_each(|(target, by)| {
@@ -218,7 +219,8 @@ mod tests {
     #[test]
     fn siblings_and_the_writes_that_a_replica_lacks_are_listed() {
         let first = write(NODE, 1, "1", &Object::default());
-        let (one, other) = (write(SESSION, 1, "2", &first), write(SESSION, 2, "3", &first));
+        let one = write(SESSION, 1, "2", &first);
+        let other = write(SESSION, 2, "3", &first);
         let mut behind = first.clone();
         behind.merge_into(&one);
         let mut whole = behind.clone();

@@ -156,7 +156,8 @@ impl QuorumArg {
 
 impl CreateArgs {
     fn spec(&self) -> KeyspaceSpec {
-        let (quorum, ttl_max_s) = (self.quorum.mode(), self.ttl_max);
+        let quorum = self.quorum.mode();
+        let ttl_max_s = self.ttl_max;
         let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_max_s };
         KeyspaceSpec {
             class: ReplicationClass::new(self.n, self.r.unwrap_or(MAJORITY), self.w.unwrap_or(MAJORITY)),

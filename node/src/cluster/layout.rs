@@ -224,7 +224,8 @@ pub(crate) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failur
 
 /// Gives a node that was just started time to reach its seeds.
 async fn until_known(client: &Client, wanted: &str) {
-    let (began, mut is_first) = (Instant::now(), true);
+    let began = Instant::now();
+    let mut is_first = true;
     while began.elapsed() < JOINED_WITHIN
         && find(client, wanted).await.is_err_and(|failure| failure.code() == NOT_FOUND.name())
     {
@@ -373,7 +374,8 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
 
 /// Formats a value before and after the rebalancing; once if both are equal.
 fn change(before: impl ToString, after: impl ToString) -> String {
-    let (before, after) = (before.to_string(), after.to_string());
+    let before = before.to_string();
+    let after = after.to_string();
     if before == after { after } else { format!("{before} -> {after}") }
 }
 

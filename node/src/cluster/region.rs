@@ -219,7 +219,8 @@ async fn status(client: &Client, out: &mut Output) -> Result<(), Failure> {
 
 async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -> Result<(), Failure> {
     let request = RegionSync { id: getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?, from };
-    let (began, mut note_after) = (Instant::now(), NOTE_PERIOD);
+    let began = Instant::now();
+    let mut note_after = NOTE_PERIOD;
     // A walk that begins before the hints are delivered can miss their writes.
     let mut step = SyncStep::Hints;
     loop {

@@ -90,7 +90,8 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
 
 pub(crate) async fn healthcheck(args: HealthcheckArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let status = Contact::find(args.source, connect)?.open().await?.status().await?;
-    let (name, limitation) = (&status.name, reports::limitation(&status));
+    let name = &status.name;
+    let limitation = reports::limitation(&status);
     let (is_healthy, text) = match (&limitation, &status.serving) {
         (Some(limitation), _) => (args.exclude_peers, format!("{name} serves {limitation}")),
         (None, Ok(())) => (true, format!("{name} serves")),

@@ -226,7 +226,8 @@ const fn state(state: SegmentState) -> &'static str {
 
 /// Checks every store.
 fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError) -> Failure) -> Result<(), Failure> {
-    let (mut found, mut damaged_file) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut damaged_file = None;
     for disk in disks {
         let pages = match StoppedStore::check_pages(disk) {
             Ok(()) => None,

@@ -185,7 +185,8 @@ async fn note_doubtful_grants(client: &Client, grants: &[Grant]) {
 }
 
 async fn list(client: &Client, out: &mut Output) -> Result<(), Failure> {
-    let (credentials, limits) = (client.credentials().await?, client.limits().await?);
+    let credentials = client.credentials().await?;
+    let limits = client.limits().await?;
     let limits = |one: &Credential| limits.get(&one.name).copied().unwrap_or_default();
     let kind = |credential: &Credential| match credential.proof {
         Proof::Token(_) => "token",

@@ -9,7 +9,8 @@ use crate::terminal::progress::span;
 /// Formats the progress on one line, with a bar for terminals.
 pub(crate) fn line(progress: &RepairProgress, with_bar: bool) -> String {
     let RepairProgress { left, bytes_done, bytes_left, bytes_per_s, seconds_left, .. } = *progress;
-    let (done, partitions) = (HumanBytes(bytes_done), plural(left, "partition"));
+    let done = HumanBytes(bytes_done);
+    let partitions = plural(left, "partition");
     let time = seconds_left.map_or_else(|| "time unknown".to_owned(), |seconds| format!("about {}", span(seconds)));
     if bytes_left == 0 {
         return format!("{done} done, {partitions} left to compare, {time}");

@@ -22,8 +22,10 @@ use crate::terminal::progress;
 
 /// Waits until only one layout is left, all replicas are complete, and the `named` holders confirm that. Returns the layout.
 pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts, Failure> {
-    let (bar, began) = (progress::message(), Instant::now());
-    let (mut receivers, mut note_at) = (Receivers::default(), began + PAUSE_MAX);
+    let bar = progress::message();
+    let began = Instant::now();
+    let mut receivers = Receivers::default();
+    let mut note_at = began + PAUSE_MAX;
     loop {
         let (layouts, members, views, status) = look(client).await?;
         let unconfirmed = named

@@ -133,7 +133,8 @@ pub(crate) fn print_version(key: &Versioned, version: Version, out: &mut Output)
 
 pub(crate) async fn add(args: AddArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let key = args.fence.of(versioned(&connect.open().await?, &args.address).await?);
-    let [least, most] = [args.least, args.most].map(|bound| bound.map_or(Bound::Unbounded, Bound::Included));
+    let least = args.least.map_or(Bound::Unbounded, Bound::Included);
+    let most = args.most.map_or(Bound::Unbounded, Bound::Included);
     let value = key.add(args.by, (least, most)).await?;
     if out.is_json() { out.document(&json!({ "value": value })) } else { out.line(value) }
 }

@@ -189,7 +189,8 @@ async fn show(client: &Client, id: GroupId, out: &mut Output) -> Result<(), Fail
 }
 
 async fn purge(client: &Client, chosen: &ConfirmedGroup, out: &mut Output) -> Result<(), Failure> {
-    let (group, policy) = (client.show_group(chosen.group).await?, client.policy().await?);
+    let group = client.show_group(chosen.group).await?;
+    let policy = client.policy().await?;
     if !group.is_deleted {
         return Err(Failure::usage("the group is not deleted").hint("run `shoal group delete` first"));
     }
@@ -200,7 +201,8 @@ async fn purge(client: &Client, chosen: &ConfirmedGroup, out: &mut Output) -> Re
     note(format_args!("waiting {:?}, after which no former member can write", policy.revoke_within()));
     tokio::time::sleep(policy.revoke_within()).await;
 
-    let (mut count, mut is_complete) = (0, true);
+    let mut count = 0;
+    let mut is_complete = true;
     for (name, prefix) in policy.prefixes(&group.kind, id) {
         let keyspace = match client.keyspace(name.as_str()).await {
             Err(error) if error.code() == "unknown_keyspace" => continue,

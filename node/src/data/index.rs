@@ -106,8 +106,10 @@ fn default_name(spec: &IndexSpec) -> String {
 
 /// Waits until an index is ready, and shows its progress.
 async fn built(keyspace: &Keyspace, mut info: IndexInfo) -> Result<IndexInfo, Failure> {
-    let (bar, name) = (progress::message(), info.index.name.clone());
-    let (mut pause, mut noted_tenths) = (PAUSE_FIRST, 0);
+    let bar = progress::message();
+    let name = info.index.name.clone();
+    let mut pause = PAUSE_FIRST;
+    let mut noted_tenths = 0;
     while !info.is_ready() {
         let line = format!("building {name}: {} %", info.percent());
         if bar.is_hidden() && std::mem::replace(&mut noted_tenths, info.percent() / 10) != noted_tenths {

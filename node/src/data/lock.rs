@@ -121,7 +121,8 @@ async fn acquire_unless_signalled(lock: &Lock, wait: Option<Duration>, signals: 
 
 /// Runs the command and its children to their end. Returns `None` if they were stopped because the lease was ending.
 async fn run_command(args: &Args, lease: &Lease, signals: &mut Signals) -> Result<Option<ExitStatus>, Failure> {
-    let (program, margin) = (Path::new(&args.command[0]), stop_margin(args.length));
+    let program = Path::new(&args.command[0]);
+    let margin = stop_margin(args.length);
     if lease.remaining() <= margin {
         return Ok(None);
     }

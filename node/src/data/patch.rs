@@ -51,7 +51,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let (merge, filter) = (json_object(&source(args.merge.as_deref().unwrap_or("{}"))?)?, args.filter.read()?);
+    let merge = json_object(&source(args.merge.as_deref().unwrap_or("{}"))?)?;
+    let filter = args.filter.read()?;
     let patch = async |client: Client| {
         let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await? else {
             let key = args.acks.of(client.key(&args.address).await?);

@@ -154,7 +154,8 @@ pub(crate) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) 
     let Aggregates { count, values } = scan.filter(filter).aggregate(&aggregates).await?;
 
     if out.is_json() {
-        let (is_complete, members) = (count.complete && !is_weak, Aggregate::members_json(&values));
+        let is_complete = count.complete && !is_weak;
+        let members = Aggregate::members_json(&values);
         let json = format!(r#"{{"complete":{is_complete},"rows":{}{members}}}"#, count.rows);
         out.document(&RawValue::from_string(json).map_err(io::Error::from)?)?;
     } else if values.is_empty() {

@@ -133,7 +133,8 @@ impl Target {
                 let context = snapshot.context().to_string();
                 let versioning = Versioning::new(snapshot.version(), snapshot.lease());
                 let Address { collection, key, .. } = &self.address;
-                let (collection, key) = ((!collection.is_empty()).then(|| Name::of(collection)), Name::of(key));
+                let collection = (!collection.is_empty()).then(|| Name::of(collection));
+                let key = Name::of(key);
                 out.document(&ReadDocument { address, collection, key, field, content, context, versioning })
             });
         }

@@ -75,7 +75,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let mut changes = args.watch(&client).await?;
     let mut stop = pin!(stop_ordered());
-    let (mut lines, mut passed) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut passed = None;
     loop {
         // A stop kills the command. The position stays before its batch.
         match select(pin!(args.deliver(std::mem::take(&mut lines), out)), stop.as_mut()).await {
@@ -119,7 +120,8 @@ impl Args {
     /// Collects the lines of the next batch. There may be none, because a position also advances while nothing changes.
     async fn gather(&self, changes: &mut Watch, is_json: bool, lines: &mut Vec<String>) -> Result<(), Failure> {
         let is_batched = self.position.is_some() || !self.command.is_empty();
-        let (mut until, mut bytes) = (Instant::now() + QUIET_POSITION_EVERY, 0);
+        let mut until = Instant::now() + QUIET_POSITION_EVERY;
+        let mut bytes = 0;
         while let Ok(Some(event)) = timeout_at(until, changes.next()).await {
             match event {
                 Ok(event) => {
@@ -228,7 +230,9 @@ fn lines_of_row(row: &Row, names_collection: bool, is_json: bool) -> Result<Vec<
 
 fn scope(text: &str) -> Result<WatchAddress, String> {
     let mut parts = text.split('/');
-    let (keyspace, first, key) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
+    let keyspace = parts.next().unwrap_or_default();
+    let first = parts.next();
+    let key = parts.next();
     let keyspace = keyspace::name(keyspace)?.to_string();
     match (first, key, parts.next()) {
         (first, key, None) if first != Some("") && key != Some("") => {

@@ -158,7 +158,9 @@ impl Child {
         if let Some(running) = &mut self.running {
             running.process.kill().await?;
         }
-        (self.running, self.restart_at, self.fault) = (None, None, Some(Fault::Kill));
+        self.running = None;
+        self.restart_at = None;
+        self.fault = Some(Fault::Kill);
         Ok(())
     }
 

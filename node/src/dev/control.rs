@@ -134,7 +134,9 @@ pub(super) fn serve(listener: TcpListener, routes: Router) {
 /// Gives an order to a running `shoal dev`, and returns its nodes afterwards.
 pub(super) async fn give(access: &ControlAccess, order: &NodeOrder) -> Result<Vec<DevNode>, Failure> {
     let body = serde_json::to_string(order).map_err(io::Error::from)?;
-    let (address, secret, length) = (address(access), &access.secret, body.len());
+    let address = address(access);
+    let secret = &access.secret;
+    let length = body.len();
     let head = format!("Host: {address}\r\nAuthorization: Bearer {secret}\r\nContent-Length: {length}");
 
     // HTTP/1.0 has no chunks, and ends the connection after the response.

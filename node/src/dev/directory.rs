@@ -282,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_directory_keeps_its_regions() {
-        let (dir, regions) = (tempfile::tempdir().unwrap(), ["us", "eu"].map(str::to_owned));
+        let dir = tempfile::tempdir().unwrap();
+        let regions = ["us", "eu"].map(str::to_owned);
         DevDirectory::open(dir.path(), None, &regions).unwrap().add("ap").unwrap();
         assert!(DevDirectory::open(dir.path(), None, &regions[1..]).is_err());
         let again = DevDirectory::open(dir.path(), None, &[]).unwrap();

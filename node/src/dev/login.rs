@@ -94,7 +94,8 @@ impl DevLogin {
     }
 
     async fn apply_changes(self, client: Client, mut applied: Vec<u8>) {
-        let (mut previous, mut reported) = (applied.clone(), None);
+        let mut previous = applied.clone();
+        let mut reported = None;
         loop {
             sleep(READ_EVERY).await;
             // An editor may have written only a part so far, so two readings must agree.
@@ -107,7 +108,8 @@ impl DevLogin {
             match self.apply(&client).await {
                 Ok(()) => {
                     note(format_args!("{} is applied", self.file.display()));
-                    (applied, reported) = (content, None);
+                    applied = content;
+                    reported = None;
                 }
                 Err(failure) if reported.as_deref() != Some(failure.message()) => {
                     note(format_args!("the policy is not applied: {}", failure.message()));
@@ -146,8 +148,8 @@ impl DevLogin {
             for issuer in self.urls().into_keys() {
                 let ticket = Ticket { issuer, name: "shoal dev".into(), ..Ticket::default() };
                 let tokens = self.provider.tokens(ticket, 3_600).map_err(Failure::usage)?;
-                let (url, token) =
-                    (format!("http://{address}/v1/keyspaces"), tokens["access_token"].as_str().unwrap_or_default());
+                let url = format!("http://{address}/v1/keyspaces");
+                let token = tokens["access_token"].as_str().unwrap_or_default();
                 while !request(Method::GET, &url)?
                     .bearer_auth(token)
                     .send()

@@ -133,7 +133,8 @@ impl DevNodes {
     }
 
     pub(super) fn restart_due(&mut self) -> Result<(), Failure> {
-        let (now, addresses) = (Instant::now(), self.running_first());
+        let now = Instant::now();
+        let addresses = self.running_first();
         for child in self.children.iter_mut().filter(|child| child.restart_at.is_some_and(|at| at <= now)) {
             child.spawn(&addresses, &self.links)?;
             note(format_args!("{} is started again, pid {}", child.name, child.pid()));
@@ -157,7 +158,8 @@ impl DevNodes {
     async fn stop(&mut self, index: usize) -> Result<(), Failure> {
         let child = &mut self.children[index];
         child.order_stop();
-        (child.restart_at, child.fault) = (None, None);
+        child.restart_at = None;
+        child.fault = None;
         if child.is_running() {
             child.stopped(STOP_WITHIN).await?;
             note(format_args!("{} is stopped", child.name));

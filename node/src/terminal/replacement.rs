@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn a_file_is_replaced_only_by_the_commit_and_keeps_its_links_and_mode() {
         let dir = tempfile::tempdir().unwrap();
-        let [file, link] = ["file", "link"].map(|name| dir.path().join(name));
+        let file = dir.path().join("file");
+        let link = dir.path().join("link");
         fs::write(&file, "old").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
         symlink("file", &link).unwrap();

@@ -49,7 +49,9 @@ impl<D: Disk> Engine<D> {
     /// completion; after it, the engine performs nothing. The store then asks for `Reopen`: the engine's owner must
     /// drop it and open another one.
     pub fn perform(&mut self, effects: Vec<StoreEffect>) -> Vec<StoreDone> {
-        let (mut wal, mut rows, mut reads) = (Vec::new(), Vec::new(), Vec::new());
+        let mut wal = Vec::new();
+        let mut rows = Vec::new();
+        let mut reads = Vec::new();
         for effect in effects {
             match effect {
                 StoreEffect::Wal(effect) => wal.push(effect),

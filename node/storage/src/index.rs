@@ -207,7 +207,8 @@ impl Store {
         }
 
         let is_unsettled = self.lookups.whole.is_unsettled(keyspace, index);
-        let (section, across) = (Section { partition, keyspace, index }, spec.across);
+        let section = Section { partition, keyspace, index };
+        let across = spec.across;
         let own = (!across).then_some(&lookup.collection[..]);
         let ranges = lookup.ranges.iter().map(|range| section.range(own, range)).collect();
         let early_sums = self.lookups.whole.early_sums(keyspace, index);
@@ -219,7 +220,9 @@ impl Store {
         let skip_scan = (lookup.below && !across)
             .then(|| SkipScan { root: lookup.collection.clone(), ranges: lookup.ranges.clone() });
         self.lookups.count += 1;
-        let (id, partitions, lsn) = (LookupId(self.lookups.count), lookup.each_partition().collect(), Lsn::default());
+        let id = LookupId(self.lookups.count);
+        let partitions = lookup.each_partition().collect();
+        let lsn = Lsn::default();
         let mut request = LookupRequest {
             id,
             partitions,
@@ -236,7 +239,8 @@ impl Store {
         if let Some(marks) = early_sums {
             request.search_memory(marks);
         }
-        (request.lists_sums, request.searches[1].0) = (lists_sums, vec![section.wild_range(own, lists_sums)]);
+        request.lists_sums = lists_sums;
+        request.searches[1].0 = vec![section.wild_range(own, lists_sums)];
 
         // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
         let postings = &self.memtables.postings;
@@ -268,8 +272,8 @@ impl Store {
     /// Returns whether a flush would probably remove most entries of a page, as at the head of a queue.
     fn is_mostly_stale(&self, request: &LookupRequest) -> bool {
         let row_of = |whole: &[u8]| {
-            let (section, IndexEntry { collection, key, .. }) =
-                (Section::of(whole)?, entry::decode(whole, request.across)?);
+            let section = Section::of(whole)?;
+            let IndexEntry { collection, key, .. } = entry::decode(whole, request.across)?;
             Some(RowKey::new(section.partition, &Place { keyspace: section.keyspace, collection, key }))
         };
         let first = request.searches[0].1.iter().take(2 * STALE_COUNT).map(|(_, whole)| &whole[..]);

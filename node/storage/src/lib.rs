@@ -365,7 +365,8 @@ impl Store {
 
         match done {
             StoreDone::Reopened(recovered) => {
-                let (durable, damaged_count) = (self.progress.durable(), recovered.damaged_records);
+                let durable = self.progress.durable();
+                let damaged_count = recovered.damaged_records;
                 self.recover(*recovered, out);
                 // A disk can come back in an earlier state, which its own WAL does not show.
                 let is_earlier = self.progress.durable() < durable;

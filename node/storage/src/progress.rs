@@ -50,7 +50,8 @@ impl RowsAt {
 
     /// Returns whether `other` has changes that this state lacks.
     pub(crate) fn is_behind(&self, other: &Self) -> bool {
-        let [a, b] = [self, other].map(|at| [at.replay_from.0, at.ingested.0, at.pieces, at.drops]);
+        let a = [self.replay_from.0, self.ingested.0, self.pieces, self.drops];
+        let b = [other.replay_from.0, other.ingested.0, other.pieces, other.drops];
         a.iter().zip(b).any(|(here, there)| *here < there)
     }
 }

@@ -119,7 +119,8 @@ impl<'a> Row<'a> {
             | (u8::from(self.digest.is_some()) * LONG)
             | (u8::from(self.size.is_deleted) * DELETED)
             | (u8::from(removed.is_some()) * HAS_REMOVED);
-        let (end, removed) = (end.as_slice().as_flattened(), removed.as_slice().as_flattened());
+        let end = end.as_slice().as_flattened();
+        let removed = removed.as_slice().as_flattened();
         seal(SealedKind::Row, key, &[&[flags], &self.lsn.0.to_be_bytes(), end, removed, &long, tail])
     }
 
@@ -133,7 +134,8 @@ impl<'a> Row<'a> {
         let removed = if flags & HAS_REMOVED == 0 { 0 } else { u32::from_be_bytes(take(rest)?) };
 
         let mut packed = Packed { is_compressed: flags & COMPRESSED != 0, pieces_bytes: 0, pieces_sum: 0, tail: rest };
-        let (mut digest, mut plain) = (None, rest.len());
+        let mut digest = None;
+        let mut plain = rest.len();
         if flags & LONG != 0 {
             digest = Some(Digest(u128::from_be_bytes(take(rest)?)));
             plain = u32::from_be_bytes(take(rest)?) as usize;

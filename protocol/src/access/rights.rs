@@ -269,7 +269,8 @@ impl Rights {
         if !action.right.is_writing() || action.key.is_none() || self.decide(create) != Verdict::Forbidden {
             return None;
         }
-        let (read, user) = (Action { right: Right::Read, ..action }, self.user().map(|user| user.id));
+        let read = Action { right: Right::Read, ..action };
+        let user = self.user().map(|user| user.id);
         let own =
             self.0.as_ref()?.grants.iter().filter(|grant| grant.allows(read)).find_map(|grant| grant.keys.clone());
         let prefix = own.or_else(|| {

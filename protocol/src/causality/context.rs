@@ -346,7 +346,8 @@ impl Context {
         let count = reader.array()?;
         let mut below = None;
         for _ in 0..count / 2 {
-            let (lo, hi) = (reader.uint()?, reader.uint()?);
+            let lo = reader.uint()?;
+            let hi = reader.uint()?;
             if hi <= lo || below.is_some_and(|below| lo <= below) {
                 return Err(DecodeError::not_canonical("ranges must be in ascending order and not touch"));
             }

@@ -9,7 +9,8 @@ use crate::time::{Hlc, WallTime};
 
 /// Returns the object after these operations of one writer.
 fn written(operations: impl IntoIterator<Item = Operation>) -> Object {
-    let (mut object, mut prev) = (Object::default(), 0);
+    let mut object = Object::default();
+    let mut prev = 0;
     for operation in operations {
         let n = prev + operation.dots_count();
         let mint = Mint { dot: Dot { actor: Actor(1), n }, prev, hlc: Hlc(n), total: None };

@@ -13,7 +13,8 @@ impl Document {
     /// Converts an encoded object without building its view; `None` if it is absent.
     #[must_use]
     pub fn of_skim(skim: &Skim<'_>) -> Option<Self> {
-        let (content, mut rendering) = (skim.content.as_ref()?, Rendering::default());
+        let content = skim.content.as_ref()?;
+        let mut rendering = Rendering::default();
         let mut json = String::with_capacity(skim.input.len().min(RESERVED_BYTES_MAX));
         rendering.write(content, skim.input, &mut json);
         Some(Self { json, conflicts: rendering.conflicts })

@@ -83,8 +83,8 @@ impl Body {
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
         let no_dots = DotSet::default();
         let nowhere = Self::default();
-        let [set, marks] = [(&self.set, &old.set), (&self.marks, &old.marks)]
-            .map(|(new, old)| new.parts(&|element, dots| dots.unseen_by(old.get(element).unwrap_or(&no_dots), seen)));
+        let set = self.set.parts(&|element, dots| dots.unseen_by(old.set.get(element).unwrap_or(&no_dots), seen));
+        let marks = self.marks.parts(&|element, dots| dots.unseen_by(old.marks.get(element).unwrap_or(&no_dots), seen));
         let fields = |field: &_, body: &Self| body.unseen_by(old.map.get(field).unwrap_or(&nowhere), seen);
         Self {
             register: self.register.unseen_by(&old.register, seen),

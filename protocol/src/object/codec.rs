@@ -142,7 +142,8 @@ impl Object {
     /// has dots there. `input` must be bytes that `decode` accepts.
     pub(crate) fn context_bytes_in(input: &[u8]) -> Result<Option<&[u8]>, DecodeError> {
         let mut reader = Reader::new(input);
-        let (_version, _parts) = (reader.byte()?, reader.array()?);
+        let _version = reader.byte()?;
+        let _parts = reader.array()?;
         let start = reader.at();
         (0..reader.array()?).try_for_each(|_| reader.uint().map(drop))?;
         for _ in 0..reader.array()? {
@@ -158,7 +159,8 @@ impl Object {
 
     /// Reads everything before the body. Skips the checks that `decode` has made when the bytes were accepted.
     fn read_head(reader: &mut Reader<'_>) -> Result<(ActorTable, Context), DecodeError> {
-        let (version, _parts) = (reader.byte()?, reader.array()?);
+        let version = reader.byte()?;
+        let _parts = reader.array()?;
         let actors = ActorTable::read(reader)?;
         let context = Context::read(reader, &actors, version == VERSION_WITH_FLOOR)?;
         Ok((actors, context))
@@ -567,7 +569,8 @@ mod tests {
             }
             Bytes::from(bytes)
         };
-        let (few, many) = (set(DELTA_DOTS_MAX), set(DELTA_DOTS_MAX + 1));
+        let few = set(DELTA_DOTS_MAX);
+        let many = set(DELTA_DOTS_MAX + 1);
         assert_eq!(Object::decode_delta(&few), Object::decode_shared(&few));
         assert_eq!(Object::decode_delta(&many), Err(DecodeError::TooMany));
         assert!(Object::decode_shared(&many).is_ok());
@@ -575,7 +578,8 @@ mod tests {
 
     #[test]
     fn a_delta_cannot_name_a_place_with_thousands_of_levels() {
-        let (mut deep, mut context) = (Object::default(), Context::default());
+        let mut deep = Object::default();
+        let mut context = Context::default();
         context.insert_range(Actor(1), 0, 1);
         deep.gone.add(&Spot { path: vec![String::new(); 1_000], part: Part::All }, &context);
         assert_eq!(Object::decode_delta(&deep.encode()), Err(DecodeError::TooMany));

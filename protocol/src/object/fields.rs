@@ -67,7 +67,8 @@ impl Object {
     /// Calls `visit` with all that is stored at `path` and above it, whether a view would show it or not. Numbers include their
     /// additions.
     pub(crate) fn each_content_at(&self, path: &[String], visit: &mut dyn FnMut(FieldContent<'_>)) {
-        let (mut body, mut rest) = (&self.body, path);
+        let mut body = &self.body;
+        let mut rest = path;
         loop {
             for (_, entry) in body.register.iter() {
                 let is_base = rest.is_empty() && body.counter.is_live() && entry.value.integer().is_some();
@@ -76,7 +77,8 @@ impl Object {
             }
             let Some((field, below)) = rest.split_first() else { break };
             let Some(inner) = body.map.get(field) else { return };
-            (body, rest) = (inner, below);
+            body = inner;
+            rest = below;
         }
 
         if !body.flag.is_empty() {

@@ -130,7 +130,8 @@ mod tests {
             },
         ];
         for operation in operations {
-            let (mut object, footprint) = (Object::default(), Footprint::of(&operation(1)).unwrap());
+            let mut object = Object::default();
+            let footprint = Footprint::of(&operation(1)).unwrap();
             let weights = (1..50).map(|number| {
                 let write =
                     Numbered { session: Actor::session(9, 1), number, operation: &operation(number), seen: None };

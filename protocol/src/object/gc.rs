@@ -75,9 +75,11 @@ impl Object {
             return Some(end);
         }
         // Dropping one range of the context is not worth a write.
-        let (mut first, mut second) = (NEVER, NEVER);
+        let mut first = NEVER;
+        let mut second = NEVER;
         for day in self.context.ranges().map(|(actor, ..)| actor.last_day()) {
-            (first, second) = (first.min(day), second.min(first.max(day)));
+            second = second.min(first.max(day));
+            first = first.min(day);
         }
 
         let mut due = second.min(first_emptied_end(&self.body));
@@ -158,7 +160,8 @@ impl Object {
     /// object's floor has replaced.
     pub(super) fn drop_cells_below_floors<'a>(&mut self, other: &'a Self) -> Cow<'a, Self> {
         let mut theirs = Cow::Borrowed(other);
-        let (own_floor, their_floor) = (self.context.floor(), other.context.floor());
+        let own_floor = self.context.floor();
+        let their_floor = other.context.floor();
         if other.has_ended_cells(own_floor) {
             theirs
                 .to_mut()
@@ -345,7 +348,8 @@ mod tests {
         let write = |object: &Object, day, operation: &Operation| {
             merge(object, &bind(operation, &mint(day, Totals::default().plus(5)), object).unwrap())
         };
-        let (put, add) = (Operation::Replace { value: Value::json("1") }, Operation::CounterAdd { by: 5 });
+        let put = Operation::Replace { value: Value::json("1") };
+        let add = Operation::CounterAdd { by: 5 };
         let once = write(&Object::default(), 3, &put);
         for (object, day) in [
             (write(&once, 7, &put), Some(7)),

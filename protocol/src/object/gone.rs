@@ -108,7 +108,8 @@ impl Gone {
     /// `NAMES_BYTES_MAX`.
     fn settle_within(&mut self, seen: &Context, splits_max: usize) {
         self.has_unsplit = false;
-        let (mut capacity, mut names_capacity) = (Some(RANGES_MAX), NAMES_BYTES_MAX);
+        let mut capacity = Some(RANGES_MAX);
+        let mut names_capacity = NAMES_BYTES_MAX;
         self.spots.retain(|spot, context| {
             capacity = capacity.and_then(|capacity| {
                 match context.minus_within(seen, &mut splits_max.min(capacity)) {
@@ -193,7 +194,8 @@ impl Gone {
 
     /// Returns what is gone from all content of this type at the place that `path` leads to.
     pub(crate) fn at(&self, path: &[&String], tag: TypeTag) -> Vec<&Context> {
-        let (mut found, mut spot) = (Vec::new(), Spot { path: Path::new(), part: Part::All });
+        let mut found = Vec::new();
+        let mut spot = Spot { path: Path::new(), part: Part::All };
         for depth in 0..=path.len() {
             for part in [Part::All, Part::Type(if depth < path.len() { TypeTag::Map } else { tag })] {
                 spot.part = part;
@@ -278,7 +280,8 @@ mod tests {
 
     #[test]
     fn large_removals_cannot_grow_an_object_without_end_at_a_replica_that_has_missed_a_write() {
-        let (mut object, mut missed) = (Object::default(), Context::default());
+        let mut object = Object::default();
+        let mut missed = Context::default();
         missed.insert_range(Actor(1), 0, 1);
         for number in 0..20 {
             let element = Element::Text(format!("{number}{}", "e".repeat(1 << 20)));

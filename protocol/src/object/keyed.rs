@@ -269,8 +269,9 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             let (own_key, mine) = self.stores.slot(key);
             let covered = covered.of(own_key);
             let was_empty = mine.is_empty();
-            let (cells_before, reset_before, marks_before) =
-                (mine.live_cells(), mine.reset_cells(), mine.marks_count());
+            let cells_before = mine.live_cells();
+            let reset_before = mine.reset_cells();
+            let marks_before = mine.marks_count();
             let nested_before = mine.nested_weight();
             mine.merge(theirs, join, covered);
             join.change(nested_before, mine.nested_weight());
@@ -401,14 +402,16 @@ mod tests {
         let comparisons = |dots_count: u64| {
             let dots: Vec<_> = (1..=dots_count).map(|n| Dot { actor: Actor(1), n }).collect();
             let seen = Context::default();
-            let [mut set, same] = [(); 2].map(|()| {
+            let new_set = || {
                 let mut set = Keyed::default();
                 for dot in &dots {
                     let added = Keyed::one(CountingKey((dot.n % 2) as u8), DotSet::one(*dot, crate::time::Hlc(0)));
                     set.merge(&added, &mut Join::new(&seen), &[]);
                 }
                 set
-            });
+            };
+            let mut set = new_set();
+            let same = new_set();
 
             COMPARISONS_COUNT.set(0);
             set.shrink(&mut Join::new(&seen), |_, _| {});

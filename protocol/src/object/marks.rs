@@ -46,7 +46,8 @@ impl Object {
         if self.weight <= IDLE_BYTES_MAX || !self.gone.is_empty() {
             return Vec::new();
         }
-        let (mut marks, mut kept_bytes) = (self.idle_marks(), 0);
+        let mut marks = self.idle_marks();
+        let mut kept_bytes = 0;
         marks.sort_unstable();
         while let Some(kept) = marks.pop_if(|mark| kept_bytes + mark.weight <= IDLE_BYTES_MAX) {
             kept_bytes += kept.weight;

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_write_that_is_repeated_claims_no_totals_of_others() {
-        let (ours, theirs) = (Operation::CounterAdd { by: 3 }, Operation::CounterAdd { by: 5 });
+        let ours = Operation::CounterAdd { by: 3 };
+        let theirs = Operation::CounterAdd { by: 5 };
         let first = bound(1, &ours, &Object::default()).unwrap();
         let session = Actor::session(20_000, 2);
         let other = Numbered { session, number: 1, operation: &theirs, seen: None };
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_put_replaces_a_value_from_a_wrong_clock_and_does_not_take_its_date() {
-        let [old, new] = ["1", "2"].map(|text| Operation::Put { value: Value::json(text) });
+        let old = Operation::Put { value: Value::json("1") };
+        let new = Operation::Put { value: Value::json("2") };
         let ahead = Numbered { session: Actor::session(20_000, 2), number: 1, operation: &old, seen: None };
         let found = ahead.bind(&Object::default(), WallTime(WallTime::DAY_MS)).unwrap();
         assert!(!merge(&found, &bound(1, &new, &found).unwrap()).hlc_max().is_implausible(WallTime(0)));

@@ -101,7 +101,9 @@ impl Object {
     /// it shows the written value, or shows nothing and gets 0 or `[]`. An addition replaces nothing, so its field is not listed.
     #[must_use]
     pub fn changes(&self, operation: &Operation, wall: WallTime) -> Vec<Path> {
-        let (parts, absent, mut changes) = (operation.parts(), Body::default(), Vec::new());
+        let parts = operation.parts();
+        let absent = Body::default();
+        let mut changes = Vec::new();
         for (path, part) in &parts {
             let here = self.body.at(path).unwrap_or(&absent);
             let is_changed = match part.value() {
@@ -139,7 +141,8 @@ impl Object {
 
 /// Returns whether a field shows `value` and nothing else. An empty field counts as 0 and as `[]`.
 fn shows(field: &Body, value: &Value, wall: WallTime) -> bool {
-    let (number, array) = (value.integer().map(i128::from), value.elements());
+    let number = value.integer().map(i128::from);
+    let array = value.elements();
     let cutoff = field.cutoff(Conflict::Lww, wall);
     let sum = field.counter.sum_since(cutoff);
     let has_others = sum.is_some() && number.is_none()
@@ -198,7 +201,8 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
     });
     // Expiry marks have no dates. The one in effect may belong to a newer edit.
     let newer_mark = body.expiry_mark().filter(|_| body.hlc_max() >= date).map(|(dot, _)| dot);
-    let [set, marks] = [set, marks].map(|elements| elements.parts(&|_, dots| older(dots)));
+    let set = set.parts(&|_, dots| older(dots));
+    let marks = marks.parts(&|_, dots| older(dots));
     Body {
         register: register
             .filter(&|dot, entry| entry.hlc < date && Some(dot) != newer_mark || entry.hlc.is_implausible(wall)),
@@ -212,7 +216,8 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
 
 /// Returns the `chosen` ones of the live dots of `body` in few ranges: with the dots between them that are `known` and not live.
 fn runs(body: &Body, chosen: &Context, known: &Context) -> Context {
-    let (mut runs, mut last) = (Context::default(), None::<Dot>);
+    let mut runs = Context::default();
+    let mut last = None::<Dot>;
     for dot in body.dots().collect::<BinaryHeap<_>>().into_sorted_vec() {
         let before = last.take().filter(|last| last.actor == dot.actor && known.end_of_range(*last) >= Some(dot.n));
         if chosen.covers(dot) {

@@ -100,7 +100,8 @@ impl Patch {
     /// Does the same for the additions alone.
     pub(super) fn mark_additions(&mut self, expiry_at: &dyn Fn(&[String]) -> Option<WallTime>) {
         // Binding refuses a patch that is too long.
-        let (mut start, mut at) = (0, 0);
+        let mut start = 0;
+        let mut at = 0;
         while let Some((path, part)) = self.parts.get(at).filter(|_| self.parts.len() as u64 <= DOTS_MAX) {
             if *path != self.parts[start].0 {
                 start = at;

@@ -105,7 +105,8 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
         entries.sort_by_key(|entry| entry.hlc);
         if let Some(value) = body.as_expiring_value(sum, &elements, wall) {
             values.push(value);
-            (sum, elements) = (None, Vec::new());
+            sum = None;
+            elements = Vec::new();
         }
     }
     for Entry { value, .. } in entries {

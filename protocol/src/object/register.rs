@@ -33,7 +33,8 @@ impl Object {
     /// implausible at `wall`, or the delta `must_win`. A repetition need not win, nor a write that a later one of its actor has overtaken.
     #[must_use]
     pub fn superseding(&self, delta: &Self, must_win: bool, wall: WallTime) -> Option<Hlc> {
-        let (mut removed, mut latest) = (None, None);
+        let mut removed = None;
+        let mut latest = None;
         each_written_register(&self.body, &delta.body, &mut |held, dot, hlc| {
             let later = held.iter().map(|(other, entry)| (entry.hlc, other)).filter(|other| *other > (hlc, dot));
             let kept = later.filter(|(_, other)| !removed.get_or_insert_with(|| self.removed_by(delta)).covers(*other));

@@ -177,8 +177,10 @@ mod tests {
 
     #[test]
     fn a_reset_of_another_part_of_a_sum_is_refused_although_the_amounts_are_equal() {
-        let [one, other] = [2, 3].map(|day| after(&Object::default(), day, &field(ADD)));
-        let [repeated, new] = [&one, &other].map(|read| delta(read, 21, &Operation::Delete));
+        let one = after(&Object::default(), 2, &field(ADD));
+        let other = after(&Object::default(), 3, &field(ADD));
+        let repeated = delta(&one, 21, &Operation::Delete);
+        let new = delta(&other, 21, &Operation::Delete);
         let mut found = merge(&after(&one, 20, &Operation::Delete), &other);
         assert!(found.is_sum_split_by(&new, Day(9)) && !found.is_sum_split_by(&repeated, Day(9)));
         found.purge(Day(9));

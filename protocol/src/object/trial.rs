@@ -94,7 +94,8 @@ impl<'a> TrialWrite<'a> {
 
     /// Checks that each value has the expiry of its keyspace, or one that its document or its field has now.
     pub(crate) fn check_expiries(&self) -> Result<(), WriteRefusal> {
-        let (conflict, date) = (self.spec.conflict(), self.ttl_start());
+        let conflict = self.spec.conflict();
+        let date = self.ttl_start();
         let of_document = self.before.document_lifetime(conflict, self.wall).map(|lifetime| lifetime.expires_at);
 
         let mut places = vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
@@ -140,7 +141,8 @@ impl<'a> TrialWrite<'a> {
 fn content_of(delta: &Body, before: &Body) -> Body {
     let absent = Body::default();
     let counter = delta.counter.only(|actor, cell| {
-        let (named, known) = (cell.totals(), before.counter.cell(actor).totals());
+        let named = cell.totals();
+        let known = before.counter.cell(actor).totals();
         cell.is_live() || named.p > known.p || named.n > known.n
     });
     let map = delta.map.parts(&|name, field| content_of(field, before.map.get(name).unwrap_or(&absent)));

@@ -543,7 +543,8 @@ mod tests {
 
     #[test]
     fn a_removal_of_a_large_element_that_is_absent_is_refused() {
-        let (set, text) = (state(&[element(1)]), "e".repeat(Limits::default().value_bytes_max + 1));
+        let set = state(&[element(1)]);
+        let text = "e".repeat(Limits::default().value_bytes_max + 1);
         let removal = Operation::SetRemove { element: Element::Text(text.clone()) };
         assert!(matches!(check(&set, &removal), Err(ValidationError::ValueTooLarge { .. })));
         assert_eq!(check(&state(&[element(text.len())]), &removal), Ok(()));
@@ -847,7 +848,8 @@ mod tests {
             |bytes| field(Operation::MapUpdate { field: "n".repeat(bytes), operation: Box::new(Operation::Enable) });
         let remove = field(Operation::MapRemove { field: "n".repeat(4_096) });
         let refused = Err(ValidationError::PathTooLong { bytes: 4_097, bytes_max: 4_096 });
-        let (empty, stored) = (Object::default(), state(&[write(4_096)]));
+        let empty = Object::default();
+        let stored = state(&[write(4_096)]);
         assert_eq!(check(&empty, &write(4_095)), Ok(()));
         assert_eq!(check(&empty, &write(4_096)), refused);
         assert_eq!(validate(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)), refused);

@@ -147,7 +147,8 @@ fn a_small_delta_costs_the_same_in_a_small_and_in_a_large_object() {
     let few = 60;
     let many = 600;
     for (kind, (name, _)) in contents(1).into_iter().enumerate() {
-        let (small, large) = (object(kind, few), object(kind, many));
+        let small = object(kind, few);
+        let large = object(kind, many);
         for ((what, to_small), (_, to_large)) in deltas(few).into_iter().zip(deltas(many)) {
             // At the limit, a replica also finds out what the merge would make.
             for is_full in [false, true] {
@@ -177,9 +178,11 @@ fn an_operation_that_has_seen_little_is_bound_at_the_same_cost_in_a_small_and_in
         if name == "fields with counters" {
             continue;
         }
-        let (small, large) = (object(kind, 60), object(kind, 600));
+        let small = object(kind, 60);
+        let large = object(kind, 600);
         for operation in leaves().iter().flat_map(places) {
-            let (expected, steps) = (bound(&small, &operation), bound(&large, &operation));
+            let expected = bound(&small, &operation);
+            let steps = bound(&large, &operation);
             assert!(steps <= expected + 5, "{name}: {operation:?}: {steps} steps instead of {expected}");
         }
     }
@@ -205,7 +208,8 @@ fn content_that_is_not_shown_costs_little_when_a_write_of_another_type_comes() {
     let expired = Operation::AddSibling { value: Value { expires_at: Some(NOW), ..Value::json("1") } };
     let add = Operation::CounterAdd { by: 1 };
     for (write, removal) in [(expired, None), (add, Some(Operation::CounterReset))] {
-        let (few, many) = (steps_for(1_200, &write, removal.as_ref()), steps_for(2_400, &write, removal.as_ref()));
+        let few = steps_for(1_200, &write, removal.as_ref());
+        let many = steps_for(2_400, &write, removal.as_ref());
         assert!(many <= few + 100, "{write:?}: {many} steps instead of {few}");
     }
 }
@@ -234,7 +238,8 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
         steps
     };
 
-    let (few, many) = (work(500), work(5_000));
+    let few = work(500);
+    let many = work(5_000);
     assert!(many <= few + 100, "{many} steps instead of {few}");
 }
 
@@ -247,9 +252,11 @@ fn fields_from_which_nothing_is_gone_are_not_searched() {
     let dot = Dot { actor: OTHER, n: 1 };
     gone.add(&Spot { path: vec!["other".into()], part: Part::All }, &[dot].into_iter().collect());
     let kind = contents(1).iter().position(|(name, _)| *name == "deep fields").unwrap();
-    let [few, many] = [60, 600].map(|size| {
+    let steps_for = |size| {
         let object = object(kind, size);
         steps(|| assert_eq!(gone.dots_of_small(&object.body), [dot]))
-    });
+    };
+    let few = steps_for(60);
+    let many = steps_for(600);
     assert!(many <= few + 5, "{many} steps instead of {few}");
 }

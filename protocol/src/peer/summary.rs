@@ -143,7 +143,8 @@ impl PeerScan {
         let Some(summarize) = &self.summarize else { return PeerResponse::Rows { rows, finished } };
 
         // The store has limited only the objects, which can be far shorter than their names.
-        let (read_count, mut names_bytes) = (rows.len(), 0);
+        let read_count = rows.len();
+        let mut names_bytes = 0;
         rows.retain(|row| {
             let fits = names_bytes <= self.bytes_max as usize;
             names_bytes += row.0.len() + row.1.len();
@@ -239,8 +240,11 @@ impl RowsPage<'_> {
     }
 
     fn by_range(&self, filter: Option<RowFilter<'_>>, weight: &mut usize) -> PeerResponse {
-        let (mut ranges, mut runs, mut run) = (Vec::new(), Vec::new(), RowRun::default());
-        let (mut first, mut bytes_left) = (0, self.summarize.above_bytes as usize);
+        let mut ranges = Vec::new();
+        let mut runs = Vec::new();
+        let mut run = RowRun::default();
+        let mut first = 0;
+        let mut bytes_left = self.summarize.above_bytes as usize;
         for (at, row) in self.rows.iter().enumerate() {
             if let Some(filter) = filter {
                 let checked = if self.summarize.has_votes {

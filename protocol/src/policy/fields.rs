@@ -51,7 +51,8 @@ enum FieldType {
 impl FieldSet {
     /// Lists one more field, given as in the policy file.
     pub(super) fn add(&mut self, path: &str, rule: &Json) -> Result<(), String> {
-        let (path, rule) = (FieldPath::parse(path).map_err(|error| error.to_string())?, FieldRule::parse(rule)?);
+        let path = FieldPath::parse(path).map_err(|error| error.to_string())?;
+        let rule = FieldRule::parse(rule)?;
         let parts = path.fields().split_last().filter(|_| path.fields()[0] != MARKER_FIELD);
         let (name, parents) = parts.ok_or("the name U+0000 is reserved")?;
 
@@ -81,7 +82,8 @@ impl FieldSet {
     pub(crate) fn check_json(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
         let mut names = BTreeSet::new();
         for (name, value) in json::members(text, FIELDS_COUNT_MAX).map_err(|_| WriteRefusal::no_object(path))? {
-            let (entry, is_new) = (self.get(&name), names.insert(name.clone()));
+            let entry = self.get(&name);
+            let is_new = names.insert(name.clone());
             path.push(name);
             // The text is stored as it is, so each repetition could bring `max_bytes` again.
             if !is_new {

@@ -156,7 +156,8 @@ impl Template {
             strip_user(action.key?.strip_prefix(before.as_bytes())?, user)?.strip_prefix(after.as_bytes())?;
         }
 
-        let (mut rest, mut found) = (action.collection?, None);
+        let mut rest = action.collection?;
+        let mut found = None;
         for (index, segment) in self.segments.iter().enumerate() {
             if index > 0 {
                 rest = rest.strip_prefix(b":")?;

@@ -47,7 +47,8 @@ fn allows(rights: &Rights, standing: GroupStanding<'_>, right: Right, place: &st
     let place = place.replace('G', &GROUP.to_string()).replace('U', &UserId::of(URL, "ada").to_string());
     let mut parts = place.split(' ');
     let keyspace = &KeyspaceName::new(parts.next().unwrap()).unwrap();
-    let [collection, key] = [parts.next(), parts.next()].map(|part| part.map(str::as_bytes));
+    let collection = parts.next().map(str::as_bytes);
+    let key = parts.next().map(str::as_bytes);
     let action = Action { right, keyspace, collection, key };
     let is_allowed = rights.with_groups([("project", GROUP, standing)]).permit(action).is_ok();
     assert_eq!(rights.allows_with(action, standing), is_allowed, "{place}");
@@ -122,7 +123,8 @@ fn grants_that_open_private_data_or_escape_the_admins_cause_a_warning() {
 
 #[test]
 fn a_refusal_names_the_prefix_that_the_key_lacks() {
-    let (keyspace, user) = (&KeyspaceName::new("app").unwrap(), UserId::of(URL, "ada"));
+    let keyspace = &KeyspaceName::new("app").unwrap();
+    let user = UserId::of(URL, "ada");
     let comments = format!("project:{GROUP}:comments");
     let refusal = |rights: &Rights, key: &str| {
         let action =
@@ -137,7 +139,8 @@ fn a_refusal_names_the_prefix_that_the_key_lacks() {
 
 #[test]
 fn publishing_a_group_opens_only_the_grants_of_the_public_role() {
-    let (policy, published) = (example(), GroupStanding { role: None, is_public: true });
+    let policy = example();
+    let published = GroupStanding { role: None, is_public: true };
     for rights in [Rights::anonymous(&policy), login(&policy, json!({ "sub": "bob" })).unwrap()] {
         assert!(allows(&rights, published, Read, "app project:G:pages"));
         assert!(!allows(&rights, GroupStanding::default(), Read, "app project:G:pages"));

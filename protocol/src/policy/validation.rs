@@ -33,7 +33,9 @@ pub(super) fn validate(file: PolicyFile) -> Result<Policy, PolicyError> {
     let anonymous = grants.add("anonymous", &file.anonymous, PolicySection::Anonymous)?;
     check_public("anonymous", &anonymous)?;
 
-    let (mut issuers, mut roles, mut limits) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut issuers = BTreeMap::new();
+    let mut roles = BTreeMap::new();
+    let mut limits = BTreeMap::new();
     for (name, issuer) in &file.issuer {
         let setting = format!("issuer.{name}");
         check_name(&setting, name)?;
@@ -116,7 +118,8 @@ fn resolve_roles(
     let mut resolved = BTreeMap::new();
     for role in written.keys() {
         let setting = format!("{table}.{role}");
-        let (mut included, mut unvisited) = (vec![role], vec![role]);
+        let mut included = vec![role];
+        let mut unvisited = vec![role];
         while let Some(next) = unvisited.pop() {
             for other in written[next].iter().filter(|entry| !is_grant(entry)) {
                 if other == role {
@@ -147,7 +150,8 @@ fn field_sets(file: &PolicyFile, grants: &ParsedGrants) -> Result<BTreeMap<Strin
     check_count("fields", file.fields.len(), FIELD_SETS_COUNT_MAX, "field sets")?;
     let mut sets = BTreeMap::new();
     for (name, written) in &file.fields {
-        let (table, mut set) = (format!("fields.{name}"), FieldSet::default());
+        let table = format!("fields.{name}");
+        let mut set = FieldSet::default();
         check_name(&table, name)?;
         check_count(&table, written.len(), FIELDS_COUNT_MAX, "fields")?;
         for (path, rule) in written {

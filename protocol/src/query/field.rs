@@ -27,7 +27,8 @@ impl IndexTerms {
     /// hidden, so they depend on neither the clock nor the keyspace.
     #[must_use]
     pub fn of(object: &Object, path: &FieldPath) -> Self {
-        let (mut keys, mut is_wild) = (Vec::new(), false);
+        let mut keys = Vec::new();
+        let mut is_wild = false;
         object.each_content_at(path.fields(), &mut |content| {
             if is_wild {
                 return;
@@ -136,7 +137,8 @@ fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> 
 
 /// Returns the values at a path; `None` if the text is invalid, or a number on the way is beyond the range of doubles.
 fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
-    let (mut reader, mut found) = (serde_json::Deserializer::from_str(json), Vec::new());
+    let mut reader = serde_json::Deserializer::from_str(json);
+    let mut found = Vec::new();
     let search = FieldSearch { path, is_element: false, found: &mut found };
     search.deserialize(&mut reader).and_then(|()| reader.end()).ok()?;
     Some(found)
@@ -145,7 +147,10 @@ fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
 /// Searches a copy in which each number is a 0 and spaces, and returns the values at the same offsets in `json`.
 fn values_past_huge_numbers<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
     serde_json::from_str::<IgnoredAny>(json).ok()?;
-    let (mut copy, mut in_text, mut is_escaped, mut in_number) = (String::new(), false, false, false);
+    let mut copy = String::new();
+    let mut in_text = false;
+    let mut is_escaped = false;
+    let mut in_number = false;
     for c in json.chars() {
         let blank = if in_number { ' ' } else { '0' };
         in_number = !in_text && matches!(c, '-' | '0'..='9') || in_number && matches!(c, '.' | 'e' | 'E' | '+');

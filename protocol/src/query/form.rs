@@ -47,7 +47,8 @@ impl QueryForm {
                 "where" if json == "null" => {}
                 "where" => {
                     let Query { conditions, or, .. } = Query::parse_where(json)?;
-                    (form.query.conditions, form.query.or) = (conditions, or);
+                    form.query.conditions = conditions;
+                    form.query.or = or;
                 }
                 "select" => form.query.select = paths(&name, json)?,
                 "sum" => form.add_aggregates(AggregateFunction::Sum, json)?,
@@ -153,7 +154,8 @@ fn branches(json: &str) -> Result<Vec<Vec<Predicate>>, QueryError> {
     }
     let mut branches = Vec::new();
     for (index, text) in texts.into_iter().enumerate() {
-        let (place, mut branch) = (format!("where.or.{index}"), Vec::new());
+        let place = format!("where.or.{index}");
+        let mut branch = Vec::new();
         for (field, json) in members(&place, text, WHERE_EXAMPLE)? {
             branch.extend(conditions(&place, &field, json)?);
         }

@@ -87,7 +87,8 @@ impl Number {
         let fraction: String = digits.collect();
 
         let point = if fraction.is_empty() { "" } else { "." };
-        let (width, scale) = (whole_count.max(1), self.scale());
+        let width = whole_count.max(1);
+        let scale = self.scale();
         let zeros = "0".repeat(scale.saturating_sub(fraction.len()));
         format!("{sign}{whole:0<width$}{point}{zeros}{fraction}")
     }

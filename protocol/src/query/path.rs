@@ -26,7 +26,9 @@ impl FieldPath {
             return bad(&format!("the path is too long; use at most {FIELD_PATH_BYTES_MAX} bytes"));
         }
 
-        let (mut fields, mut field, mut characters) = (Vec::new(), String::new(), text.chars());
+        let mut fields = Vec::new();
+        let mut field = String::new();
+        let mut characters = text.chars();
         while let Some(character) = characters.next() {
             match character {
                 '.' => fields.push(std::mem::take(&mut field)),

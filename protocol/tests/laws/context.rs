@@ -36,8 +36,10 @@ proptest! {
 
     #[test]
     fn a_context_has_the_dots_of_a_naive_set(a in ranges(), b in ranges()) {
-        let (left, right) = (context(&a), context(&b));
-        let (all_left, all_right) = (naive(&a), naive(&b));
+        let left = context(&a);
+        let right = context(&b);
+        let all_left = naive(&a);
+        let all_right = naive(&b);
         prop_assert_eq!(dots(&left), all_left.clone());
         for actor in 0..4 {
             let of_actor: Vec<u64> = all_left.iter().filter(|dot| dot.actor.0 == actor).map(|dot| dot.n).collect();

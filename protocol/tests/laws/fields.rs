@@ -54,7 +54,8 @@ fn tombstone_gc_drops_the_expired_mark_of_a_live_session() -> Result<(), TestCas
     let patch = |change| Request::Patch(vec![(path("a"), change)]);
     let array = || patch(Change::Write(Json::Array(vec!["a".into()])));
     let cluster = &mut Cluster::new(Mode::Lww);
-    let [mut writer, mut remover] = [0, 5].map(|client| Device::new(client, None));
+    let mut writer = Device::new(0, None);
+    let mut remover = Device::new(5, None);
     writer.write(cluster, array(), Some(40));
     remover.write(cluster, patch(Change::Remove("a".into())), None);
     writer.reconnect(cluster, 0, false)?;
@@ -71,7 +72,8 @@ fn tombstone_gc_drops_the_expired_mark_of_a_live_session() -> Result<(), TestCas
 fn an_addition_at_a_crowded_key_resets_the_expired_total_of_its_session() -> Result<(), TestCaseError> {
     let patch = |change| Request::Patch(vec![(path("n"), change)]);
     let cluster = &mut Cluster::new(Mode::Siblings);
-    let [mut writer, mut adder] = [0, 5].map(|client| Device::new(client, None));
+    let mut writer = Device::new(0, None);
+    let mut adder = Device::new(5, None);
     writer.write(cluster, patch(Change::Write(Json::Number(10))), None);
     adder.write(cluster, patch(Change::Write(Json::Number(0))), Some(10));
     for is_crowded in [false, true] {
@@ -87,7 +89,8 @@ fn what_an_offline_write_changes_does_not_depend_on_the_delivery_of_earlier_ones
     let write = |name, number| Request::Patch(vec![(path(name), Change::Write(Json::Number(number)))]);
     let edit = |change| Request::Patch(vec![(path("a"), change)]);
     let cluster = &mut Cluster::new(Mode::Lww);
-    let [mut phone, mut other] = [0, 4].map(|client| Device::new(client, Some(cluster.replicas[0].clone())));
+    let mut phone = Device::new(0, Some(cluster.replicas[0].clone()));
+    let mut other = Device::new(4, Some(cluster.replicas[0].clone()));
     other.write(cluster, write("n", 50), None);
     for request in [edit(Change::Append("a".into())), write("n", 10), edit(Change::Append("b".into()))] {
         phone.write(cluster, request, None);
@@ -117,7 +120,8 @@ fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
 
     for step in steps {
         let dice = &mut Dice::new(step ^ cluster.conflict as u64, steps[0]);
-        let (at, device) = (dice.below(REPLICAS_COUNT), &mut devices[dice.below(3)]);
+        let at = dice.below(REPLICAS_COUNT);
+        let device = &mut devices[dice.below(3)];
         cluster.now.0 += 10;
         match dice.below(100) {
             0..34 => cluster.write(at, dice)?,

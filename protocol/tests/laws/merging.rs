@@ -14,7 +14,9 @@ proptest! {
 
     #[test]
     fn merge_is_commutative_associative_and_idempotent((_, parts) in history_and_parts(3)) {
-        let [a, b, c] = [&parts[0], &parts[1], &parts[2]];
+        let a = &parts[0];
+        let b = &parts[1];
+        let c = &parts[2];
         prop_assert_eq!(merge(a, b), merge(b, a));
         prop_assert_eq!(merge(&merge(a, b), c), merge(a, &merge(b, c)));
         prop_assert_eq!(&merge(a, a), a);
@@ -23,7 +25,9 @@ proptest! {
 
     #[test]
     fn the_delta_for_an_old_state_does_what_the_whole_new_one_does((_, parts) in history_and_parts(3)) {
-        let [old, other, third] = [&parts[0], &parts[1], &parts[2]];
+        let old = &parts[0];
+        let other = &parts[1];
+        let third = &parts[2];
         for new in [other.clone(), merge(old, other), old.clone()] {
             let delta = new.delta_for(old);
             prop_assert_eq!(merge(old, &delta), merge(old, &new));
@@ -109,7 +113,8 @@ proptest! {
             pruned.prune_lww();
             pruned
         };
-        let [a, b] = [&parts[0], &parts[1]];
+        let a = &parts[0];
+        let b = &parts[1];
         prop_assert_eq!(&shown(&prune(a))[1], &shown(a)[1]);
         prop_assert_eq!(prune(&prune(a)), prune(a));
         prop_assert_eq!(merge(&prune(a), b), merge(b, &prune(a)));

@@ -13,7 +13,8 @@ proptest! {
 
     #[test]
     fn an_operation_binds_to_its_excerpt_as_to_the_object((_, parts) in history_and_parts(2), operations in vec(operation(), 8)) {
-        let (object, wall) = (merge(&parts[0], &parts[1]), WallTime(5));
+        let object = merge(&parts[0], &parts[1]);
+        let wall = WallTime(5);
         for operation in &operations {
             let Some(footprint) = Footprint::of(operation) else { continue };
             let outcome = |found: &Object| {

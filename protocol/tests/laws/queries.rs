@@ -236,7 +236,8 @@ proptest! {
         let is_tie = a.key() == b.key() && a.key().0.len() == 1_026;
         prop_assert_eq!(a.key().cmp(&b.key()), if is_tie { std::cmp::Ordering::Equal } else { a.cmp(&b) });
 
-        let (a, b) = (a.key().0, b.key().0);
+        let a = a.key().0;
+        let b = b.key().0;
         let both = [&a[..], &b[..]].concat();
         prop_assert_eq!(TermKey::split(&both), Some((&a[..], &b[..])));
     }
@@ -245,7 +246,8 @@ proptest! {
     fn numbers_compare_by_their_values(a: i128, by in -2_000..2_000_i128, power in -500..500_i32, x: f64, y: f64) {
         let b = a.saturating_add(by);
         prop_assert_eq!(Term::from(a).cmp(&b.into()), a.cmp(&b));
-        let (left, right) = (number(&format!("{a}e{power}")), number(&format!("{b}.00E{power:+}")));
+        let left = number(&format!("{a}e{power}"));
+        let right = number(&format!("{b}.00E{power:+}"));
         prop_assert_eq!(left.key().cmp(&right.key()), a.cmp(&b));
         prop_assert_eq!(Term::from(x).partial_cmp(&y.into()), x.partial_cmp(&y));
     }

@@ -21,7 +21,8 @@ pub(crate) fn check_skim(
     conflict: Conflict,
     wall: WallTime,
 ) -> Result<(), TestCaseError> {
-    let (skim, view) = (Skim::of(bytes, conflict, wall)?, object.view(conflict, wall));
+    let skim = Skim::of(bytes, conflict, wall)?;
+    let view = object.view(conflict, wall);
     prop_assert_eq!(Document::of_skim(&skim), Document::of(&view));
     prop_assert_eq!(skim.lifetime, object.document_lifetime(conflict, wall));
     prop_assert_eq!(skim.is_absent(), view == View::Absent);
@@ -132,7 +133,9 @@ fn endless_nesting_is_an_error() {
 
 #[test]
 fn further_plain_fields_take_no_allocations() {
-    let (query, conflict, wall) = (query(r#"{"where":{"z":1},"select":"z"}"#), Conflict::Lww, WallTime(0));
+    let query = query(r#"{"where":{"z":1},"select":"z"}"#);
+    let conflict = Conflict::Lww;
+    let wall = WallTime(0);
     let allocations = |count: usize| {
         let fields: Vec<_> = (0..count).map(|n| format!(r#""n{n}":{n},"t{n}":"a text""#)).collect();
         let bytes = written(whole_write(&format!(r#"{{{},"z":1}}"#, fields.join(","))).unwrap());

@@ -40,7 +40,9 @@ async fn measure(name: &str) -> Outcome<()> {
     assert_eq!(counter.read().await?, i64::try_from(waits.len())?, "every addition counts once");
 
     waits.sort();
-    let [median, p99, longest] = [50, 99, 100].map(|percent| waits[(waits.len() - 1) * percent / 100].as_micros());
+    let median = waits[(waits.len() - 1) * 50 / 100].as_micros();
+    let p99 = waits[(waits.len() - 1) * 99 / 100].as_micros();
+    let longest = waits[(waits.len() - 1) * 100 / 100].as_micros();
     println!("{name:<16}{rate:>10.0}{median:>10}{p99:>10}{longest:>12}");
     Ok(())
 }

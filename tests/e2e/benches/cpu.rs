@@ -40,7 +40,8 @@ async fn main() {
         std::fs::write(&path, &table).unwrap();
     }
     let known = std::fs::read_to_string(&path).unwrap_or_default();
-    let (known, counted) = (figures(&known), figures(&table));
+    let known = figures(&known);
+    let counted = figures(&table);
     let mut both = known.iter().zip(&counted);
     let is_no_more = both.all(|((name, known), (same, now))| name == same && now[0] <= known[0] * 1.3);
     assert!(

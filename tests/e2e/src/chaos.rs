@@ -139,7 +139,8 @@ async fn live_through(
         }
     }))
     .await;
-    let (mut metrics, calls) = (work.history().metrics(), shared.calls.into_inner().unwrap());
+    let mut metrics = work.history().metrics();
+    let calls = shared.calls.into_inner().unwrap();
     for ending in calls.endings() {
         *metrics.entry(ending.into()).or_default() += 1;
     }

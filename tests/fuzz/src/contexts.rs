@@ -53,7 +53,8 @@ fn context(bytes: &[u8]) -> Option<Context> {
 }
 
 fn combine(first: &Context, second: &Context) {
-    let [mut both, mut reversed] = [first.clone(), second.clone()];
+    let mut both = first.clone();
+    let mut reversed = second.clone();
     both.join(second);
     reversed.join(first);
     assert_eq!(both, reversed, "joining is not commutative");

@@ -85,7 +85,8 @@ fn peer_call(call: &PeerCall) {
 
 /// Returns the frames before the first error of a stream that arrives in pieces.
 fn frames(stream: &[u8], piece_bytes: usize) -> Vec<Frame> {
-    let (mut reader, mut frames) = (FrameReader::new(CLIENT_FRAME_BYTES_MAX), Vec::new());
+    let mut reader = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
+    let mut frames = Vec::new();
     for piece in stream.chunks(piece_bytes) {
         reader.buffer().extend_from_slice(piece);
         while let Some(frame) = reader.next_frame().transpose() {

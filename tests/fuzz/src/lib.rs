@@ -31,7 +31,9 @@ pub fn write_seeds(seeds: &[Vec<u8>]) {
 }
 
 fn parts(input: &[u8]) -> Vec<&[u8]> {
-    let (mut parts, mut start, mut rest) = (Vec::new(), 0, input);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut rest = input;
     while let [first, tail @ ..] = rest {
         if *first == SEPARATOR[0] && rest.starts_with(SEPARATOR) {
             parts.push(&input[start..input.len() - rest.len()]);

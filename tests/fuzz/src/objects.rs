@@ -58,7 +58,8 @@ pub(crate) fn apply(object: &Object, delta: &Object) -> Object {
 
     for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
         assert_eq!(Object::is_absent_in(&stored, conflict, NOW), Ok(merged.is_absent(conflict, NOW)));
-        let (skim, view) = (Skim::of(&stored, conflict, NOW).expect("the bytes decode"), merged.view(conflict, NOW));
+        let skim = Skim::of(&stored, conflict, NOW).expect("the bytes decode");
+        let view = merged.view(conflict, NOW);
         let document = Document::of(&view);
         assert_eq!(Document::of_skim(&skim), document);
         assert_eq!(skim.into_view(), view);
@@ -82,7 +83,8 @@ pub(crate) fn history() -> Vec<(Object, Object)> {
     let actors = [Actor::session(today.0 - 30, 1), Actor::session(today.0 + 1, 2), Actor::incarnation(3)];
     let mut history = Vec::new();
     for operations in operations() {
-        let (mut object, mut previous) = (Object::default(), Object::default());
+        let mut object = Object::default();
+        let mut previous = Object::default();
         for (operation, actor) in operations.iter().zip(actors.into_iter().cycle()) {
             let delta = bound(operation, actor, &object).expect("the operations fit their objects");
             let mut purged = object.clone();

@@ -35,7 +35,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![[&b"q"[..], &joined(&packets)].concat()];
 
     // Two nodes meet, and only the second one knows a third.
-    let (mut nodes, mut now) = ([node(1, 2), node(2, 3)], Instant(0));
+    let mut nodes = [node(1, 2), node(2, 3)];
+    let mut now = Instant(0);
     let mut inputs = vec![(1, Input::Met(member(1)))];
     for _ in 0..40 {
         while let Some((at, input)) = inputs.pop() {
@@ -55,7 +56,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
 fn quic(packets: &[&[u8]]) -> Option<()> {
     let check = PacketCheck::new();
     for (sent_count, mut frames) in (0..).zip(packets.iter().copied()) {
-        let (header, number) = (frames.try_get_u8().ok()?, frames.try_get_u64().ok()?);
+        let header = frames.try_get_u8().ok()?;
+        let number = frames.try_get_u64().ok()?;
         let is_late = header & LONG_HEADER == 0;
         if is_late {
             check.end_handshake(false);
@@ -72,7 +74,9 @@ fn quic(packets: &[&[u8]]) -> Option<()> {
 }
 
 fn gossip(datagrams: &[&[u8]]) -> bool {
-    let (mut receiver, mut neighbor, mut now) = (node(1, 2), node(2, 1), Instant(0));
+    let mut receiver = node(1, 2);
+    let mut neighbor = node(2, 1);
+    let mut now = Instant(0);
     for datagram in datagrams {
         let [from, steps, bytes @ ..] = datagram else { return false };
         let packet = Input::Packet { from: NodeId((*from).into()), bytes: with_digest(bytes) };

@@ -35,7 +35,8 @@ pub fn check(input: &[u8]) -> bool {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let (x, exp) = (URL_SAFE_NO_PAD.encode(KEY.public_key()), NOW.0 / 1_000 + 60);
+    let x = URL_SAFE_NO_PAD.encode(KEY.public_key());
+    let exp = NOW.0 / 1_000 + 60;
     let signed = [
         json!({ "alg": "EdDSA", "kid": backend().id().to_string(), "typ": "JWT" }),
         json!({ "sub": "ada", "exp": exp, "nbf": 1.5, "grants": ["read:app/user:ada", "write:app/user:a keys=b:"] }),

@@ -34,7 +34,8 @@ mod tests {
 
     #[test]
     fn two_reservations_share_no_port() {
-        let (first, second) = (Ports::reserve(), Ports::reserve());
+        let first = Ports::reserve();
+        let second = Ports::reserve();
         assert!(first.base.abs_diff(second.base) >= 4);
     }
 }

@@ -63,7 +63,8 @@ fn is_accepted(name: &str, calls: &[Call]) -> bool {
 
 /// Returns copies of a history, each with one anomaly in its second half.
 fn falsifications(calls: &[Call]) -> Option<[(&'static str, Vec<Call>); 5]> {
-    let (last, half) = (calls.last()?, calls.len() / 2);
+    let last = calls.last()?;
+    let half = calls.len() / 2;
     let transfer = half + calls[half..].iter().position(|call| !call.added.is_empty())?;
     let snapshot =
         half + calls[half..].iter().position(|call| call.seen.len() == last.seen.len() && call.seen != last.seen)?;

@@ -177,14 +177,16 @@ impl Sim {
             scenario = Scenario::of_transactions(seed, &mut dice, options);
         }
         if options.workers {
-            (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));
+            scenario.workers = dice.pick(&[2, 3, 4]);
+            scenario.stores = dice.pick(&[1, 2, 3, 4]);
         }
         if let Some(story) = options.story {
             story.set(&mut scenario);
         }
         let mut world = World::new(&scenario, dice, Trace::new(options.trace));
         world.mutant = options.mutant;
-        (world.is_timed, world.draws_tenants) = (options.tenants, options.tenants);
+        world.is_timed = options.tenants;
+        world.draws_tenants = options.tenants;
         let share = scenario.steps / scenario.clients;
         let clients = (0..scenario.clients).map(|index| Client::new(index, world.skew(), share)).collect();
         let admin = Admin::new(scenario.clients);

@@ -167,7 +167,8 @@ impl Rig {
 
     /// Checks that the index names a key under each term of its visible object.
     pub fn check_index(&mut self, row: &RowKey, what: &str) {
-        let (object, Place { keyspace, collection, key }) = (self.read(row).unwrap(), row.place());
+        let object = self.read(row).unwrap();
+        let Place { keyspace, collection, key } = row.place();
         for term in IndexTerms::of(&object, &index().paths[0]).into_keys() {
             let entry = IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
             let lookup = PeerLookup {

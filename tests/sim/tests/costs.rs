@@ -32,7 +32,8 @@ fn allocations_of_operations_differ_from_the_table_by_at_most_a_tenth() {
         std::fs::write(&path, &now).unwrap();
     }
     let known = std::fs::read_to_string(&path).unwrap_or_default();
-    let (known, counted) = (figures(&known), figures(&now));
+    let known = figures(&known);
+    let counted = figures(&now);
     let is_near = |known: &f64, now: &f64| (now - known).abs() <= known / 10.0;
     let is_same = known.len() == counted.len()
         && known.iter().zip(&counted).all(|((name, known), (same, now))| {

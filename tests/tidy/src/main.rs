@@ -5,6 +5,7 @@
 //! that break it. Most rules read tokens without comments and literals (`code`), so they ignore words in sentences.
 //! Exceptions to a rule are in a table beside it, each with its reason.
 
+mod bindings;
 mod citations;
 mod code;
 mod english;
@@ -79,6 +80,7 @@ fn check(file: &File<'_>) -> Vec<Finding> {
             shape::is_short,
             shape::has_no_tuple_parameters,
             shape::has_no_for_each,
+            bindings::each_let_binds_one_value,
             names::file_is_named_for_a_noun,
             names::uses_the_fields_words,
             names::types_and_getters_are_plain,

@@ -147,7 +147,8 @@ async fn run(options: Options) -> Outcome<()> {
 async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()> {
     let mut tasks = JoinSet::new();
     for task in 0..CONCURRENCY {
-        let (mut connection, options) = (connections[task as usize].clone(), options.clone());
+        let mut connection = connections[task as usize].clone();
+        let options = options.clone();
         tasks.spawn_local(async move {
             for n in (task..options.keys).step_by(CONCURRENCY as usize) {
                 connection.put(key(n), vec![0; options.value_bytes]).await?;
@@ -299,7 +300,8 @@ impl Connection {
     /// Reads `limit` values from the key `first` on. Returns whether there is any.
     async fn scan(&mut self, first: u32, limit: u32) -> Outcome<bool> {
         // etcd gets the end of the range, because with a limit it would count all later keys.
-        let (from, to) = (key(first), key(first + limit));
+        let from = key(first);
+        let to = key(first + limit);
         match self {
             Self::Etcd(member) => member.read(from, to).await,
             Self::Redis(_) => Err("the keys of Redis have no order".into()),

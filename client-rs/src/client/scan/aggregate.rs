@@ -46,7 +46,8 @@ impl Scan {
             scan.aggregates.push(Aggregate { function, path: FieldPath::parse(path).map_err(RequestError::from)? });
         }
 
-        let (mut count, mut totals) = (Count { rows: 0, complete: true }, Subtotals::default());
+        let mut count = Count { rows: 0, complete: true };
+        let mut totals = Subtotals::default();
         loop {
             let page = scan.fetch_page(true).await?;
             let of_page = Subtotals::from_json(&page.aggregates).filter(|_| page.aggregates.len() == aggregates.len());

@@ -32,7 +32,8 @@ async fn a_listing_that_loses_a_replica_begins_again_and_reads_are_pinned_to_the
     reader.get(&position, "c".into(), "k".into()).await.unwrap();
     reader.scan(&position).page().await.unwrap();
 
-    let (mut cursors, mut pins) = (Vec::new(), Vec::new());
+    let mut cursors = Vec::new();
+    let mut pins = Vec::new();
     for (_, request) in cluster.log() {
         let Data(DataRequest::Backup(request)) = request else { continue };
         match *request {

@@ -129,7 +129,8 @@ impl FakeCluster {
     pub(crate) fn fall_silent(&self, node: &str) {
         let mut world = locked(&self.0);
         let node = world.nodes.get_mut(node).unwrap();
-        (node.up, node.is_silent) = (false, true);
+        node.up = false;
+        node.is_silent = true;
     }
 
     /// Sets whether the node accepts connections.

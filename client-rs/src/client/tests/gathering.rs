@@ -39,7 +39,8 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Counting<W> {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_requests_share_their_flushes() {
-    let (cluster, flushes) = (FakeCluster::start(1), Arc::new(AtomicUsize::new(0)));
+    let cluster = FakeCluster::start(1);
+    let flushes = Arc::new(AtomicUsize::new(0));
     let dial = Arc::new(Counting(cluster.dial(), Arc::clone(&flushes)));
     let counter = counter(&Client::builder().connect_over(dial, cluster.addresses()).await.unwrap()).await;
     let read = |_| {

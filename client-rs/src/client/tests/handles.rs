@@ -124,7 +124,8 @@ async fn a_batch_has_a_result_for_each_operation_and_orders_counter_operations()
     let cluster = FakeCluster::start(2);
     let client = connect(&cluster).await;
     let chat = client.keyspace("app").await.unwrap().collection("c").unwrap();
-    let (count, set) = (chat.key("count").unwrap(), chat.key("set").unwrap());
+    let count = chat.key("count").unwrap();
+    let set = chat.key("set").unwrap();
     set.set().add("x").await.unwrap();
     cluster.script("a", &[Act::Respond, Act::ApplyThenDrop]);
     let mut batch = client.batch();

@@ -92,7 +92,9 @@ async fn a_batch_does_not_bind_a_superseded_patch_again_that_may_be_stored() {
 #[tokio::test(start_paused = true)]
 async fn a_put_does_not_overtake_a_patch_that_waits_for_the_next_request_of_its_batch() {
     let (_cluster, client, key) = start(1).await;
-    let (read, last, value) = (key.read().await.unwrap(), vec!["last".to_owned()], Value::json("false"));
+    let read = key.read().await.unwrap();
+    let last = vec!["last".to_owned()];
+    let value = Value::json("false");
     let mut batch = client.batch();
     for operation in [vote(), vote(), crate::nested::wrap(&last, Operation::Put { value: value.clone() })] {
         batch.operate_on(&key, &read, operation);

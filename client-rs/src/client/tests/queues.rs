@@ -10,7 +10,8 @@ async fn tasks_that_add_to_one_counter_advance_together_and_share_their_writes()
     let counter = counter(&connect(&cluster).await).await;
     let done = Arc::new(std::sync::Mutex::new([0; 16]));
     let task = |me: usize| {
-        let (counter, done) = (counter.clone(), Arc::clone(&done));
+        let counter = counter.clone();
+        let done = Arc::clone(&done);
         tokio::spawn(async move {
             for _ in 0..50 {
                 counter.add(1).await.unwrap();

@@ -48,7 +48,8 @@ impl Action {
     /// # Errors
     /// `value` or `bad_query`.
     pub fn patch<T: Serialize + ?Sized>(key: &Versioned, patch: &T, filter: &Filter) -> Result<Self, Error> {
-        let (patch, filter) = (Value { expires_at: key.key.expiry(), ..value::json(patch)? }, filter.where_json()?);
+        let patch = Value { expires_at: key.key.expiry(), ..value::json(patch)? };
+        let filter = filter.where_json()?;
         Ok(Self::new(
             key,
             ActionKind::Write(Change::Patch { patch, filter, condition: Condition::Always, parents: None }),

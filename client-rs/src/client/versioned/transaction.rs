@@ -257,7 +257,8 @@ impl Transaction {
 fn sum(stored: Option<&Value>, by: i64, bounds: &impl RangeBounds<i64>) -> Result<i64, Unmet> {
     let read = |stored: &Value| value::decode::<i64>(stored).ok().filter(|_| stored.content_type == ContentType::Json);
     let number = stored.map_or(Some(0), read).ok_or(Unmet::NotANumber)?;
-    let (sum, (least, most)) = (number.checked_add(by), inclusive(bounds));
+    let sum = number.checked_add(by);
+    let (least, most) = inclusive(bounds);
     if by < 0 {
         sum.filter(|sum| least.is_none_or(|least| *sum >= least)).ok_or(Unmet::TooLittle { number })
     } else {

@@ -160,7 +160,8 @@ async fn a_late_response_to_a_caller_that_gave_up_is_ignored() {
     }
     assert_eq!(connection.in_flight_count(), 0);
     let (response, ()) = tokio::join!(connection.call(&CALL, &LEFT), async {
-        let (first, second) = (node.next().await.request.0, node.next().await.request.0);
+        let first = node.next().await.request.0;
+        let second = node.next().await.request.0;
         node.respond(first, "late").await;
         node.respond(second, "mine").await;
     });

@@ -8,7 +8,8 @@ use super::*;
 pub(super) fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
     let info =
         KeyspaceInfo { spec: KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..keyspace().spec }, ..keyspace() };
-    let [mut browser, mut other] = [(); 2].map(|()| Browser::holding(start(), &info, &collection("notes")));
+    let mut browser = Browser::holding(start(), &info, &collection("notes"));
+    let mut other = Browser::holding(start(), &info, &collection("notes"));
     let mut server = Server::new();
     write(&mut other, whole_write(json).unwrap());
     other.settle(&mut server);

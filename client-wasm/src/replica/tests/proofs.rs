@@ -27,7 +27,8 @@ fn a_delete_behind_many_writes_removes_what_it_has_seen() {
 
 #[test]
 fn a_removal_behind_many_writes_to_a_crowded_key_takes_them_all_and_nothing_unseen() {
-    let ((mut server, mut browser), (_, mut other)) = (pair(), pair());
+    let (mut server, mut browser) = pair();
+    let (_, mut other) = pair();
     server.limits.crowd_sessions_max = 1;
     other.write(&note(), element(0));
     other.settle(&mut server);

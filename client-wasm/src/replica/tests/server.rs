@@ -132,7 +132,8 @@ impl Server {
     /// Binds an operation under the server's own actor.
     fn mint(&self, wall: WallTime, operate: &OperateOnCopy) -> Object {
         let OperateOnCopy { place, operation, seen, contexts, offline, .. } = operate;
-        let (whole, actor) = (self.object(place), Actor::incarnation(7));
+        let whole = self.object(place);
+        let actor = Actor::incarnation(7);
         let proven = self.open(place, contexts).without_gaps();
         let seen = seen.as_ref().map(|seen| Context::decode(seen).unwrap());
         let seen = seen.map_or(whole.context().clone(), |seen| proven.minus(&proven.minus(&seen)));

@@ -47,7 +47,8 @@ fn a_copy_of_store_and_witness_ends_the_session_when_a_node_shows_its_dots() {
     browser.settle(&mut server);
     let session = browser.connection.unwrap();
     let mut copy = Browser::holding(start(), &keyspace(), &collection("notes"));
-    (copy.history, copy.witness) = (browser.history.clone(), browser.witness);
+    copy.history = browser.history.clone();
+    copy.witness = browser.witness;
     copy.restart(true, 0);
     browser.write(&note(), element(2));
     browser.settle(&mut server);

@@ -24,7 +24,8 @@ impl Rig {
         let write = LocalWrite { id, place: place(key), operation, basis: Basis::Now, level: None };
         self.act(|tab, out| tab.write(now(), write, out));
         self.in_flight.reverse();
-        let (context, delta) = (EncodedContext(Bytes::from_static(b"sealed")), Bytes::new());
+        let context = EncodedContext(Bytes::from_static(b"sealed"));
+        let delta = Bytes::new();
         let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(2), delta, at_least_once: false };
         let Data(DataRequest::Write(write)) = self.respond(ClientResponse::Written(written)) else {
             panic!("no write")
@@ -39,7 +40,8 @@ impl Rig {
 
     /// Responds to the read that ends a listing.
     fn show(&mut self, object: &Object) {
-        let (object, context) = (object.encode(), EncodedContext(Bytes::from_static(b"sealed")));
+        let object = object.encode();
+        let context = EncodedContext(Bytes::from_static(b"sealed"));
         let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
         assert!(matches!(self.respond(ClientResponse::Got(got)), Data(DataRequest::Get(_))));
         assert_eq!(self.state(), SubscriptionState::Live);

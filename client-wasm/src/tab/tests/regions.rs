@@ -59,7 +59,8 @@ fn a_node_outside_gets_no_data_until_the_keyspace_is_no_longer_confined() {
 
 #[test]
 fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not_wait() {
-    let (old, new) = (Actor::session(20_000, 1), Actor::session(20_000, 2));
+    let old = Actor::session(20_000, 1);
+    let new = Actor::session(20_000, 2);
     let patch = |rig: &mut Rig, id: u64, key: &'static str| {
         let parts = ["c", "d"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
         let operation = Operation::Patch(Patch::new(parts.to_vec()).unwrap());
@@ -68,7 +69,8 @@ fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not
     };
     // Returns the total of the acknowledged write.
     let ack = |rig: &mut Rig, actor: Actor| {
-        let (context, delta) = (EncodedContext(Bytes::from_static(b"sealed")), Bytes::new());
+        let context = EncodedContext(Bytes::from_static(b"sealed"));
+        let delta = Bytes::new();
         let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(0), delta, at_least_once: false };
         let Data(DataRequest::Write(write)) = rig.respond(ClientResponse::Written(written)) else { panic!("no write") };
         own_total(&Object::decode(&write.delta).unwrap(), actor, &["c".into()]).p

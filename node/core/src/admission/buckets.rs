@@ -35,7 +35,8 @@ impl LeakyBucket {
     /// Changes the limit. What is overfull leaks at the new rate.
     pub(crate) fn set_rate(&mut self, now: Instant, per_s: u64, burst: u64) {
         self.leak(now);
-        (self.per_s, self.burst) = (per_s.max(1), burst);
+        self.per_s = per_s.max(1);
+        self.burst = burst;
     }
 
     /// Returns the time until work is allowed.
@@ -47,7 +48,8 @@ impl LeakyBucket {
 
     pub(crate) fn leak(&mut self, now: Instant) {
         // The event loops of a node read the clock at different moments.
-        (self.free, self.leaked_at) = (self.free_at(now), self.leaked_at.max(now));
+        self.free = self.free_at(now);
+        self.leaked_at = self.leaked_at.max(now);
     }
 
     /// Counts work as of the last `leak`.
@@ -169,7 +171,9 @@ mod tests {
     #[test]
     fn the_batches_of_one_subject_do_not_stop_another() {
         let mut buckets = TenantBuckets::new(SECOND);
-        let [hog, other] = [1, 2].map(|subject| Tenant { subject, ..Tenant::of(1) });
+        let tenant_of = |subject| Tenant { subject, ..Tenant::of(1) };
+        let hog = tenant_of(1);
+        let other = tenant_of(2);
         for now in (0..60).map(|second| Instant(second * 1_000_000)) {
             for work in [10 * SECOND, SECOND / 100] {
                 while buckets.add(now, hog, work).is_ok() {}

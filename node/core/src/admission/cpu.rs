@@ -98,7 +98,8 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
     pub(crate) fn pop(&mut self) -> Option<(Tenant, S, usize)> {
         // A module whose items run singly keeps its tenant's turn within an iteration. Otherwise each of its cheap items would
         // wait for a long step of another module.
-        let (now, (next, _)) = (self.iteration.now, self.tickets.peek()?);
+        let now = self.iteration.now;
+        let (next, _) = self.tickets.peek()?;
         let kept = self.served.filter(|(at, tenant, _)| (*at, *tenant) == (now, next) && now < self.cautious_until);
         let kept = kept.and_then(|(.., source)| self.tickets.remove(next, |ticket| *ticket == source));
         let (tenant, source) = kept.map(|source| (next, source)).or_else(|| self.tickets.pop())?;
@@ -338,7 +339,8 @@ mod tests {
 
     #[test]
     fn an_input_for_several_tenants_is_divided_and_one_for_none_is_free() {
-        let (mut queue, mut quantum) = (CpuQueue::<()>::new(Meter::default()), Quantum::new());
+        let mut queue = CpuQueue::<()>::new(Meter::default());
+        let mut quantum = Quantum::new();
         queue.push(Tenant::BACKGROUND, ());
         quantum.spend(HOG, 2 * ITEM_BYTES);
         quantum.spend(LIGHT, 0);

@@ -109,7 +109,8 @@ impl<T> FairQueue<T> {
     /// Appends an item that holds `size` units of memory, at least 1. The size has no effect on the order.
     pub fn push_sized(&mut self, tenant: Tenant, value: T, size: usize) {
         let size = size.max(1);
-        (self.len, self.size) = (self.len + 1, self.size + size);
+        self.len = self.len + 1;
+        self.size = self.size + size;
         self.credentials.update(tenant.credential, |credential| {
             credential.size += size;
             credential.content.update(tenant.subject, |subject| {
@@ -183,7 +184,8 @@ impl<T> FairQueue<T> {
     /// Removes items until the size is at most `size_max`: each time the newest of the largest subject of the credential that
     /// is largest for its weight. Looks at the subjects of a credential once.
     pub fn shed(&mut self, size_max: usize) -> Vec<(Tenant, T)> {
-        let (mut shed, mut by_size) = (Vec::new(), BTreeMap::new());
+        let mut shed = Vec::new();
+        let mut by_size = BTreeMap::new();
         while self.size > size_max
             && let Some(item) = self.shed_one(&mut by_size)
         {
@@ -243,7 +245,8 @@ impl<T> FairQueue<T> {
                 .update(tenant.subject, |subject| pick(&mut subject.content).inspect(|item| subject.size -= item.size));
             item.inspect(|item| credential.size -= item.size)
         })?;
-        (self.len, self.size) = (self.len - 1, self.size - item.size);
+        self.len = self.len - 1;
+        self.size = self.size - item.size;
         Some((item.tenant, item.value))
     }
 
@@ -273,7 +276,8 @@ impl<C: Default> Level<C> {
     /// Changes a flow, which is created if necessary, and moves it to its new place in the order.
     fn update<R>(&mut self, id: u64, change: impl FnOnce(&mut TaggedFlow<C>) -> R) -> R {
         let flow = self.flows.entry(id).or_default();
-        let (tag, was_waiting) = (flow.tag, flow.size > 0);
+        let tag = flow.tag;
+        let was_waiting = flow.size > 0;
         if !was_waiting {
             self.idle.remove(&(tag, id));
             flow.tag = tag.max(self.virtual_time);

@@ -46,7 +46,8 @@ impl Audit {
 impl Budget {
     /// Checks all counters against a complete audit. No other thread may use the budget meanwhile.
     pub(crate) fn check_invariants(&self, mut audit: Audit) -> Result<(), Violation> {
-        let (mut bytes, mut within) = (0, 0);
+        let mut bytes = 0;
+        let mut within = 0;
         let mut sums = BTreeMap::<u64, AuditedAccount>::new();
         let accounts = lock(&self.0.accounts);
         for account in accounts.values().filter_map(Weak::upgrade).map(Account) {

@@ -115,8 +115,8 @@ impl CredentialAccount {
             overloaded: self.totals.overloaded.each_ref().map(read),
             quota_exceeded: self.totals.quota_exceeded.each_ref().map(read),
         };
-        let [watches_count, connections_count] =
-            [Quota::Watches, Quota::Connections].map(|quota| self.open[quota.index()].load(Relaxed));
+        let watches_count = self.open[Quota::Watches.index()].load(Relaxed);
+        let connections_count = self.open[Quota::Connections.index()].load(Relaxed);
         let memory_bytes = self.held.load(Relaxed);
         Some(CredentialUsage { name, limits, memory_bytes, watches_count, connections_count, totals })
     }
@@ -223,7 +223,8 @@ impl Account {
     /// Counts a shared poll, unless the credential has as many as it may have watches, and it replaces none of them.
     pub(crate) fn count_poll(&self, is_replacement: bool) -> Option<CountedPoll> {
         let credential = &self.0.credential;
-        let (count, counted) = (credential.polls_count.fetch_add(1, Relaxed), CountedPoll(Arc::clone(credential)));
+        let count = credential.polls_count.fetch_add(1, Relaxed);
+        let counted = CountedPoll(Arc::clone(credential));
         let limit = lock(&credential.registration).as_ref().and_then(|known| known.limits.watches);
         (is_replacement || limit.is_none_or(|limit| count < limit as usize)).then_some(counted)
     }
@@ -261,7 +262,8 @@ impl Account {
         let Some(Registration { name, limits, .. }) = &*lock(&self.0.credential.registration) else { return Ok(()) };
         let Some(limit) = of(limits).map(|limit| limit as usize) else { return Ok(()) };
 
-        let [own, all] = [&self.0.open, &self.0.credential.open].map(|open| open[quota.index()].load(Relaxed) + more);
+        let own = self.0.open[quota.index()].load(Relaxed) + more;
+        let all = self.0.credential.open[quota.index()].load(Relaxed) + more;
         let has_reserve = self.0.tenant.subject == 0 || own == 1 || is_small(limit, own);
         if all <= limit - if has_reserve { 0 } else { limit / SMALL_PART } {
             return Ok(());

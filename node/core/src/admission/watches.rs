@@ -37,7 +37,8 @@ impl WatchDemand {
     /// # Errors
     /// The limit `watches`.
     pub fn check(self, account: &Account, taken_count: usize) -> Result<(), RequestError> {
-        let (actual, max) = ((taken_count + self.count) as u64, self.count_max(account) as u64);
+        let actual = (taken_count + self.count) as u64;
+        let max = self.count_max(account) as u64;
         if actual <= max { Ok(()) } else { Err(RequestError::Limit { limit: "watches".into(), actual, max }) }
     }
 

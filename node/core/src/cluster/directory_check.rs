@@ -118,7 +118,8 @@ impl<T: Copy> DirectoryCheck<T> {
             }
             Input::HomeReopened => self.witness.write_again(out),
             Input::HomeRenewed => {
-                (self.is_proven, self.is_overdue) = (false, false);
+                self.is_proven = false;
+                self.is_overdue = false;
                 self.confirmation = None;
             }
             Input::MetadataChanged => self.check_own_store(view, out),

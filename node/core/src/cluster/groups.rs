@@ -127,14 +127,16 @@ impl GroupEdit<'_> {
             GroupChange::Delete => {
                 members.retain(|_, member| member.role == ADMIN_ROLE);
                 invitations.clear();
-                (*is_public, *is_deleted) = (false, true);
+                *is_public = false;
+                *is_deleted = true;
             }
         }
         if invitations.len() > INVITATIONS_COUNT_MAX { Err(GroupRefusal::TooManyInvitations) } else { Ok(()) }
     }
 
     fn accept(self, id: InvitationId) -> Result<(), GroupRefusal> {
-        let (user, group) = (self.by.ok_or(GroupRefusal::Denied)?, self.group);
+        let user = self.by.ok_or(GroupRefusal::Denied)?;
+        let group = self.group;
         if group.role_of(user).is_some() {
             return Ok(());
         }
@@ -219,7 +221,8 @@ mod tests {
     }
 
     fn invite(secret: usize, role: &str) -> GroupChange {
-        let (invitation, email) = (InvitationSecret(id(secret)).id(), Some("@".repeat(EMAIL_BYTES_MAX)));
+        let invitation = InvitationSecret(id(secret)).id();
+        let email = Some("@".repeat(EMAIL_BYTES_MAX));
         GroupChange::Invite { invitation, role: role.into(), email, expires_in_s: 1 }
     }
 

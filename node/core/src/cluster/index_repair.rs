@@ -54,7 +54,8 @@ pub(crate) enum IndexRepairEffect {
 impl IndexExchanges {
     /// Returns this node's next steps.
     pub(crate) fn advance(&mut self, view: &IndexRepairView<'_>) -> Vec<IndexRepairEffect> {
-        let (mut out, mut basis) = (Vec::new(), BTreeMap::new());
+        let mut out = Vec::new();
+        let mut basis = BTreeMap::new();
         for &PendingIndex { id, class, evidence } in &view.pending {
             let layout = view.rings.target().layout().id();
             // Others see an attestation only when it is durable here, and then it fences this node.
@@ -109,7 +110,8 @@ impl IndexExchanges {
     }
 
     fn begin(&mut self, view: &IndexRepairView<'_>) {
-        (self.left, self.request_at) = (BTreeMap::new(), view.now);
+        self.left = BTreeMap::new();
+        self.request_at = view.now;
         let is_source = |node: &NodeId| {
             *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(&IndexEvidence::Fenced(*node)))
         };

@@ -136,7 +136,8 @@ impl IssuerKeys {
         for (url, issuer) in &mut self.issuers {
             if issuer.in_flight.is_none() && issuer.due <= now.instant {
                 self.fetches_count += 1;
-                (issuer.in_flight, issuer.began) = (Some(self.fetches_count), now);
+                issuer.in_flight = Some(self.fetches_count);
+                issuer.began = now;
                 issuer.due = now.instant + FETCH_EVERY;
                 fetches.push(KeyFetch { number: self.fetches_count, url: url.clone(), pinned: issuer.pinned.clone() });
             }
@@ -166,7 +167,8 @@ impl IssuerKeys {
                         "cannot fetch the keys of an issuer; check its `url` in the policy, and the network"
                     );
                 }
-                (issuer.failure, issuer.due) = (Some(reason), issuer.earliest());
+                issuer.due = issuer.earliest();
+                issuer.failure = Some(reason);
                 self.failures_count += 1;
                 false
             }

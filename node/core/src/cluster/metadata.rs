@@ -384,7 +384,8 @@ impl ClusterMetadata {
             self.intents.heard(self.node, self.incarnation, self.intents.round());
         }
 
-        let (mut verdicts, mut intended) = (Vec::new(), Vec::new());
+        let mut verdicts = Vec::new();
+        let mut intended = Vec::new();
         let working = &mut self.copies.working;
         // Each step returns whether it changed the state. A change can make another step possible, so the loop ends
         // only when no step changes anything.

@@ -70,7 +70,8 @@ impl Quotas {
         delta: &Object,
     ) -> Result<(), RequestError> {
         let Some(keyspace) = self.limits.get(&key.keyspace()) else { return Ok(()) };
-        let (limits, key_bytes) = (self.limits_of(&key.place()), key.as_bytes().len());
+        let limits = self.limits_of(&key.place());
+        let key_bytes = key.as_bytes().len();
         let excess = self.excess(now, &limits, key_bytes + delta.weight());
         let is_live = |object: &Object| !is_deleted(object, key.keyspace());
         if excess.is_some() || self.is_throttled(&limits) {
@@ -228,7 +229,8 @@ impl Quotas {
 
     /// Returns the subtree's own limit, or else that of its pattern.
     fn limit_of(&self, subtree: &Subtree) -> Option<SubtreeLimit> {
-        let (limits, name) = (&self.limits.get(&subtree.keyspace)?.limits, &subtree.collection);
+        let limits = &self.limits.get(&subtree.keyspace)?.limits;
+        let name = &subtree.collection;
         let (target, bytes) = limits.get_key_value(&QuotaTarget::One(name.clone())).or_else(|| {
             // A separator at the very beginning ends no segment.
             let last = name.get(1..)?.iter().rposition(|byte| SEPARATORS.contains(byte));
@@ -252,7 +254,8 @@ impl Quotas {
 
 /// Returns the growth of an object or that of its live data, whichever is greater.
 fn growth_bytes(old: &Object, new: &Object) -> usize {
-    let (before, after) = (old.encode().len(), new.encode().len());
+    let before = old.encode().len();
+    let after = new.encode().len();
     after.saturating_sub(before).max(live_bytes(new, after).saturating_sub(live_bytes(old, before)))
 }
 

@@ -48,7 +48,8 @@ impl Ring {
     #[must_use]
     pub fn new(layout: Layout) -> Self {
         let intent = layout.intent();
-        let (mut areas, mut shared) = (BTreeMap::new(), BTreeMap::new());
+        let mut areas = BTreeMap::new();
+        let mut shared = BTreeMap::new();
         for number in intent.areas.keys().copied().chain([0]) {
             let regions = intent.regions_of(number);
             let ring = shared.entry(regions.to_vec()).or_insert_with(|| Arc::new(AreaRing::new(intent, regions)));

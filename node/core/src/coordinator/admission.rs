@@ -186,7 +186,8 @@ impl<T: Copy> Coordinator<T> {
             // The requests of these tasks are counted instead.
             if !matches!(request, DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_)) {
                 let subject = request.subject();
-                let [collection, key] = [subject.collection, subject.key].map(Option::unwrap_or_default);
+                let collection = subject.collection.unwrap_or_default();
+                let key = subject.key.unwrap_or_default();
                 let is_settling = matches!(&request, DataRequest::Step(step) if validate::is_settling_step(step));
                 if !is_settling && validate::names(collection, key).is_ok() {
                     self.hot.note(cluster.now.instant, subject.keyspace, collection, key);

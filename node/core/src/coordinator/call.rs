@@ -77,7 +77,8 @@ impl<T: Copy> Coordinator<T> {
                 rest.set(bytes);
             }
             let reservation = std::mem::replace(&mut entry.reservation, rest);
-            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
+            let reply = ReplySlot { origin, caller: entry.caller, reservation };
+            let deadline = entry.deadline;
             let read_after = if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
             match (entry.op.unconfirmed_keyspace(), read_after, result) {
                 (_, Some((place, scope)), Ok(ClientResponse::Written(written))) => {

@@ -82,7 +82,8 @@ impl WindowCounts {
     }
 
     fn include(&mut self, other: Self) {
-        let (own, other) = (self.at(other.index), other.at(self.index));
+        let own = self.at(other.index);
+        let other = other.at(self.index);
         *self = Self { current: own.current + other.current, previous: own.previous + other.previous, ..own };
     }
 }
@@ -98,7 +99,8 @@ impl Counter {
 impl HotCollections {
     /// Counts a request. `collection` and `key` are empty if it names none.
     pub(super) fn note(&mut self, now: Instant, keyspace: KeyspaceId, collection: &[u8], key: &[u8]) {
-        let (recent, is_key) = (WindowCounts::one(now), collection.is_empty());
+        let recent = WindowCounts::one(now);
+        let is_key = collection.is_empty();
         let requested = if is_key { key } else { collection };
         self.requests_count += 1;
         self.recent.include(recent);
@@ -115,7 +117,8 @@ impl HotCollections {
         if self.requests_count >= REQUESTS_COUNT_MAX {
             self.requests_count /= 2;
             for counter in &mut self.counters {
-                (counter.count, counter.error) = (counter.count / 2, counter.error.div_ceil(2));
+                counter.count = counter.count / 2;
+                counter.error = counter.error.div_ceil(2);
             }
         }
     }
@@ -130,7 +133,8 @@ impl HotCollections {
                 let is_its = |known: &&mut Counter| (known.keyspace, &known.name) == (added.keyspace, &added.name);
                 match sum.counters.iter_mut().find(is_its) {
                     Some(known) => {
-                        (known.count, known.error) = (known.count + added.count, known.error + added.error);
+                        known.count = known.count + added.count;
+                        known.error = known.error + added.error;
                         known.recent.include(added.recent);
                     }
                     None => sum.counters.push(added.clone()),

@@ -40,7 +40,8 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         self.next_id += 1;
-        let (id, (client, task)) = (OpId(self.next_id), call.split());
+        let id = OpId(self.next_id);
+        let (client, task) = call.split();
         let steps = VecDeque::new();
         self.tasks.insert(id, RunningTask { reply, task, watch: None, wake: None, client, steps, is_running: false });
         self.step_task(cluster, id, out, Task::start);
@@ -80,10 +81,12 @@ impl<T: Copy> Coordinator<T> {
     fn run_task(&mut self, cluster: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(running) = self.tasks.get_mut(&id) {
             let Some(step) = running.steps.pop_front() else {
-                (running.is_running, running.steps) = (false, VecDeque::new());
+                running.is_running = false;
+                running.steps = VecDeque::new();
                 return;
             };
-            let (caller, reservation) = (running.reply.caller, running.client.account.reservation());
+            let caller = running.reply.caller;
+            let reservation = running.client.account.reservation();
             let reply = move |index| ReplySlot { origin: Origin::Task { id, index }, caller, reservation };
 
             match step {

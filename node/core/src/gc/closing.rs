@@ -34,7 +34,8 @@ impl Closing {
         out: &mut Vec<Effect>,
     ) {
         let Some(layout) = view.only_layout() else { return };
-        let (day, is_member) = (view.metadata.calendar().closed(), layout.lists(view.me));
+        let day = view.metadata.calendar().closed();
+        let is_member = layout.lists(view.me);
         let has_leftovers = view.own.has_leftovers || is_member && view.past_owners().next().is_some();
         if is_member && day <= view.closed_by(view.me) || has_leftovers && !Rule::LeftoversFirst.is_broken() {
             return;
@@ -69,7 +70,8 @@ impl Closing {
     fn has_lapped(&mut self, now: Instant, oldest: Instant) -> bool {
         let is_lap_over = oldest > *self.hints_until.get_or_insert(now);
         if is_lap_over && !self.is_second_lap {
-            (self.hints_until, self.is_second_lap) = (Some(now), true);
+            self.hints_until = Some(now);
+            self.is_second_lap = true;
             return false;
         }
         is_lap_over

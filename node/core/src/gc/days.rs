@@ -25,7 +25,8 @@ impl Days {
     pub(super) fn advance(&mut self, view: &GcView<'_>, config: GcConfig, record: &mut Record, news: &mut Stability) {
         self.note_time(view, news);
 
-        let (today, tomorrow) = (news.today, news.today.plus(1));
+        let today = news.today;
+        let tomorrow = news.today.plus(1);
         let waits = view.members().any(|node| node == view.me) && view.progress(view.me).ready < tomorrow;
         if waits && has_known_for_a_day(view, config, record) {
             news.members.entry(view.me).or_default().ready = tomorrow;
@@ -55,7 +56,8 @@ impl Days {
 
 /// Returns whether this node has known the present day for the length of a day. After a large step of the time it restarts.
 fn has_known_for_a_day(view: &GcView<'_>, config: GcConfig, record: &mut Record) -> bool {
-    let (today, day_ms) = (view.stability().today, config.day_ms as u64);
+    let today = view.stability().today;
+    let day_ms = config.day_ms as u64;
     let age_ms = |since: WallTime| view.wall.0.saturating_sub(since.0);
     let is_near = |since: WallTime| view.wall.0.abs_diff(since.0) < day_ms + STEP_MS_MAX;
     let known = record.known.filter(|(day, since)| *day == today && is_near(*since));

@@ -20,7 +20,8 @@ pub(super) fn note_names(view: &GcView<'_>, news: &mut Stability) {
 impl GcView<'_> {
     /// Returns how far tombstone GC has come, and which nodes the horizon waits for.
     pub(crate) fn report(&self) -> GcReport {
-        let (stability, calendar) = (self.stability(), self.metadata.calendar());
+        let stability = self.stability();
+        let calendar = self.metadata.calendar();
         let nodes: Vec<NodeId> = self.members().chain(self.past_owners()).collect();
         let reached = calendar.horizon.max(stability.formed_on.previous());
 
@@ -46,7 +47,8 @@ impl GcView<'_> {
 
     /// Returns each member that cannot catch up, with each absent holder that it waits for.
     pub(crate) fn missing_sources(&self) -> BTreeSet<(NodeId, NodeId)> {
-        let (state, mut missing) = (self.metadata.state(), BTreeSet::new());
+        let state = self.metadata.state();
+        let mut missing = BTreeSet::new();
         let Some(ring) = self.rings.map(|rings| rings.target()) else { return missing };
         let replaced = state.replaced();
         for node in replaced.keys().copied().filter(|node| self.reaches(*node)) {

@@ -56,7 +56,8 @@ impl Settling {
                 out.push(Effect::Flush);
             } else if view.own.is_flushed {
                 tracing::debug!(day = running.round.day.0, "tombstone GC: settled a day");
-                let (partitions, flushed) = (std::mem::take(&mut running.partitions), view.own.flushed.clone());
+                let partitions = std::mem::take(&mut running.partitions);
+                let flushed = view.own.flushed.clone();
                 record.settled =
                     Some(Settlement { day: running.round.day, round: running.round.id, partitions, flushed });
                 self.running = None;

@@ -86,7 +86,8 @@ impl CallNumbers {
 impl Node {
     /// Passes a peer's response to the module that sent the request.
     pub(super) fn on_peer_response(&mut self, now: Now, id: CallId, received: ReceivedResponse, out: &mut Vec<Effect>) {
-        let (CallId { owner, number }, from) = (id, received.from);
+        let CallId { owner, number } = id;
+        let from = received.from;
         let about_check = |check| {
             directory_check::Input::Response(check, CheckResponse { from, number, response: &received.response })
         };

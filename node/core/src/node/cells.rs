@@ -62,7 +62,8 @@ impl Cells {
             groups[usize::from(worker)].push(Replica::new(process, store, limits, refills.filter(|_| cell.is_home()))?);
         }
         let home = &groups[0][0];
-        let (incarnation, refills) = (home.store().leases().incarnation, home.refills().clone());
+        let incarnation = home.store().leases().incarnation;
+        let refills = home.refills().clone();
         Ok(Self {
             groups,
             count,
@@ -124,7 +125,8 @@ impl Cells {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (CellId, &mut Replica<Requester>)> {
-        let (count, step) = (self.count, usize::from(self.workers_count));
+        let count = self.count;
+        let step = usize::from(self.workers_count);
         (0..).zip(&mut self.groups).flat_map(move |(first, cells)| (first..count).step_by(step).map(CellId).zip(cells))
     }
 

@@ -39,7 +39,8 @@ impl Node {
     /// # Errors
     /// If there is no common protocol version, and for the reasons given at `check_session`.
     pub fn welcome(&mut self, now: Now, hello: &ClientHello, principal: &Principal) -> Result<Welcome, RequestError> {
-        let (low, high) = (hello.versions.0.max(PROTOCOL_VERSIONS.0), hello.versions.1.min(PROTOCOL_VERSIONS.1));
+        let low = hello.versions.0.max(PROTOCOL_VERSIONS.0);
+        let high = hello.versions.1.min(PROTOCOL_VERSIONS.1);
         if low > high {
             return Err(RequestError::Incompatible {
                 reason: format!(

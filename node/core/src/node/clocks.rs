@@ -134,7 +134,8 @@ impl Clocks {
             self.differed_at = Some(now);
             return;
         }
-        let [agreed, trusted] = [report.agreed, report.trusted].map(|wall| wall.map(|wall| at_zero(wall, now)));
+        let agreed = report.agreed.map(|wall| at_zero(wall, now));
+        let trusted = report.trusted.map(|wall| at_zero(wall, now));
         self.others.insert(node, NodeClock { shows, agreed, trusted, heard_at: now });
         self.compare();
     }
@@ -192,7 +193,8 @@ impl Clocks {
             self.rejoins_until = has_majority.then(|| self.rejoins_until.unwrap_or(now + DATES_AHEAD_FOR));
         }
         if has_majority && self.dispute_ms.is_none() {
-            let (used, others) = (self.used(), self.others.values().filter_map(|clock| clock.trusted));
+            let used = self.used();
+            let others = self.others.values().filter_map(|clock| clock.trusted);
             self.trusted.get_or_insert(TrustedTime::new(used)).follow(now, used, others);
         }
     }
@@ -260,7 +262,8 @@ impl Clocks {
             let verdict = if ahead_ms == 0 { "agree" } else { "differ; check NTP on this node" };
             tracing::warn!(ahead_ms, "this node's clock and those of most others {verdict}");
         }
-        (self.ahead_ms, self.dispute_ms) = (ahead_ms, dispute_ms);
+        self.ahead_ms = ahead_ms;
+        self.dispute_ms = dispute_ms;
     }
 
     fn all(&self) -> impl Iterator<Item = &NodeClock> {
@@ -379,7 +382,8 @@ mod tests {
 
     #[test]
     fn one_recent_report_keeps_the_time_running_in_a_large_cluster() {
-        let (mut clocks, later) = (clocks(&[1_000_000; 99]), now(0).instant + Duration::from_secs(60));
+        let mut clocks = clocks(&[1_000_000; 99]);
+        let later = now(0).instant + Duration::from_secs(60);
         clocks.heard(NodeId(2), ClockReport { wall: WallTime(1_060_000), agreed: None, trusted: None }, later);
         assert_eq!(clocks.passed(later, 100), Some(WallTime(1_060_000)));
     }
@@ -406,7 +410,8 @@ mod tests {
 
     #[test]
     fn a_node_that_starts_trusts_at_once_what_another_node_trusts() {
-        let (at, wall) = (now(0).instant, WallTime(9_000_000));
+        let at = now(0).instant;
+        let wall = WallTime(9_000_000);
         let mut clocks = Clocks::started(now(wall.0));
         for trusted in [Some(WallTime(1_000_000)), Some(wall)] {
             clocks.heard(NodeId(2), ClockReport { wall, agreed: None, trusted }, at);

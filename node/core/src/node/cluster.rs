@@ -96,7 +96,8 @@ impl ClusterState {
 
     /// Returns what coordinator and proposer know; `None` until there is a layout.
     pub(super) fn view(&self, me: NodeId, now: Now) -> Option<ClusterView<'_>> {
-        let (rings, keys) = (self.rings.as_ref()?, self.metadata.keys()?);
+        let rings = self.rings.as_ref()?;
+        let keys = self.metadata.keys()?;
         debug_assert!(rings.are_of(self.metadata.layouts()), "the rings are those of the view");
         Some(ClusterView {
             now,

@@ -79,7 +79,8 @@ impl Node {
     }
 
     fn own_data(&self) -> OwnData {
-        let (me, stability) = (self.config.node, self.cluster.metadata.state().stability());
+        let me = self.config.node;
+        let stability = self.cluster.metadata.state().stability();
         let left = self.cluster.rings.as_ref().filter(|rings| !rings.lists(me));
         let is_awaited =
             left.is_some_and(|rings| stability.past_owners(rings.target().layout()).any(|node| node == me));

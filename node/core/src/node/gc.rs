@@ -107,8 +107,10 @@ impl Node {
 }
 
 fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness) -> GcView<'_> {
-    let (rings, gossip) = (cluster.rings.as_ref(), &cluster.peers.gossip);
-    let (wall, is_wall_trusted) = (cluster.peers.clocks.wall(now), cluster.peers.clocks.is_trusted());
+    let rings = cluster.rings.as_ref();
+    let gossip = &cluster.peers.gossip;
+    let wall = cluster.peers.clocks.wall(now);
+    let is_wall_trusted = cluster.peers.clocks.is_trusted();
     GcView {
         now,
         wall,

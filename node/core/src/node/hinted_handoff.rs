@@ -145,7 +145,8 @@ impl Node {
 
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
-        let (key, mut stored_bytes) = (key.row_key(partition), None);
+        let key = key.row_key(partition);
+        let mut stored_bytes = None;
         self.run_cell(cx, cell, |replica, _| stored_bytes = replica.object_weight(&key));
         let keys = self.cluster.metadata.keys().ok_or(Refusal::NotSynced)?;
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
@@ -286,7 +287,8 @@ impl Node {
     /// Replaces the pending handoffs to and from a node that is catching up by one exchange afterwards. The node pulls these
     /// writes anyway, and its own feed is full of what it has pulled.
     fn leave_to_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let (replaced, left) = (&self.cluster.replaced, &mut self.repairs.handoff_calls.left_to_repair);
+        let replaced = &self.cluster.replaced;
+        let left = &mut self.repairs.handoff_calls.left_to_repair;
         let waits = |target| replaced.contains_key(&target) || replaced.contains_key(&self.config.node);
         if !replaced.is_empty() {
             self.repairs.handoff.retain_pending_handoffs(|target, partition| {

@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn only_an_admin_creates_indexes_and_a_client_sees_those_that_it_may_read() {
-        let (mut rig, name) = (Rig::start(2), KeyspaceName::new("app").unwrap());
+        let mut rig = Rig::start(2);
+        let name = KeyspaceName::new("app").unwrap();
         let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..spec() };
         rig.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None })).unwrap();
         let mut listed = |grant: &str, request| {

@@ -164,7 +164,8 @@ impl Node {
     fn on_node_request(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, request: NodeRequest) {
         // The directory check sends such a request on each new link.
         self.check_links(Some(peer.from));
-        let (now, out) = (cx.now, &mut *cx.out);
+        let now = cx.now;
+        let out = &mut *cx.out;
         let response = match request {
             NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced, trusted_wall } => {
                 if let Some(synced) = &synced {
@@ -331,10 +332,8 @@ mod tests {
                 synced.incarnation = incarnation;
             }
             witness.peer_request(comparison);
-            let (stores, earlier) = (
-                vec![incarnation],
-                vec![EarlierProcess { boot_nonce: original.node.config.boot_nonce, held: vec![held] }],
-            );
+            let stores = vec![incarnation];
+            let earlier = vec![EarlierProcess { boot_nonce: original.node.config.boot_nonce, held: vec![held] }];
             witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmDirectory { stores, boot_nonce: 2, earlier }));
             matches!(witness.peer_responses.last(), Some(PeerResponse::Processes { seen }) if seen[0].boot_nonce == 2)
         };
@@ -345,7 +344,8 @@ mod tests {
     #[test]
     fn repair_of_another_horizon_is_refused() {
         let mut rig = Rig::start(1);
-        let (place, delta) = (place_in(rig.keyspace(), 0, 1), Object::default().encode());
+        let place = place_in(rig.keyspace(), 0, 1);
+        let delta = Object::default().encode();
         let request = PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause: ApplyCause::AntiEntropy });
         let call = |horizon| PeerCall { horizon, ..PeerCall::new(Duration::from_secs(1), None, request.clone()) };
         rig.called(call(Day::NONE));
@@ -392,7 +392,8 @@ mod tests {
         assert_eq!(served(&rig), [true, true]);
 
         // With the entry of another store, the round cannot end.
-        let (mut news, mut effects) = (Stability::default(), Vec::new());
+        let mut news = Stability::default();
+        let mut effects = Vec::new();
         let layout = rig.node.cluster.metadata.target().unwrap().id();
         news.members.entry(NodeId(1)).or_default().closed = Some((Day(5), Actor(7), layout));
         rig.node.notify_metadata(super::super::rig::now(), MetadataInput::Stability(Box::new(news)), &mut effects);

@@ -136,7 +136,8 @@ impl Node {
 
         self.measuring.tasks_count += 1;
         self.measuring.next_at.get_or_insert(now + PERIOD);
-        let (id, sums) = (self.measuring.tasks_count, vec![SubtreeBytes::default(); request.subtrees.len()]);
+        let id = self.measuring.tasks_count;
+        let sums = vec![SubtreeBytes::default(); request.subtrees.len()];
         self.measuring
             .served
             .insert(from, ServedUsage { id, peer, deadline: now + ROUND_DEADLINE, stores_left: parts.len(), sums });
@@ -205,7 +206,8 @@ impl Node {
         // The first step follows the flush.
         let new = (UsageSearch { id: self.measuring.tasks_count, ..UsageSearch::default() }, now + 8 * PERIOD);
         for patterns in self.cluster.quotas.patterns().chunk_by(|a, b| a.0 == b.0) {
-            let (keyspace, lowest) = (patterns[0].0, patterns.iter().map(|pattern| pattern.2).min().unwrap_or(0));
+            let keyspace = patterns[0].0;
+            let lowest = patterns.iter().map(|pattern| pattern.2).min().unwrap_or(0);
             let Ok(class) = self.class_of(keyspace) else { continue };
             for partition in partitions(class) {
                 let (search, _) = self.measuring.searches.or_insert_with(self.cells.id_of(partition), || new.clone());

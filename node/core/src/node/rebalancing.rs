@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_store_reads_one_list_of_partitions_at_a_time() {
-        let (mut node, mut out) = (Rig::start(1).node, Vec::new());
+        let mut node = Rig::start(1).node;
+        let mut out = Vec::new();
         node.list_partitions_of(CellId::HOME, ListedFor::Gc, &mut out);
         node.list_partitions_of(CellId::HOME, ListedFor::Rebalancing, &mut out);
         assert_eq!(out.len(), 1);

@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn a_store_that_has_lost_rows_says_so_when_it_fetches_a_consistent_one() {
         let mut rig = Rig::start(1);
-        let [usual, consistent] = [rig.keyspace(), rig.consistent_keyspace()].map(|keyspace| place_in(keyspace, 0, 1));
+        let usual = place_in(rig.keyspace(), 0, 1);
+        let consistent = place_in(rig.consistent_keyspace(), 0, 1);
         let get = |place: &Place| {
             PeerRequest::Replica(ReplicaRequest::Get {
                 place: place.clone(),
@@ -125,7 +126,8 @@ mod tests {
         assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1)));
         assert_eq!(rig.node.naming_loss(get(&usual)), get(&usual));
 
-        let (partition, keyspace) = (consistent.partition(spread), consistent.keyspace);
+        let partition = consistent.partition(spread);
+        let keyspace = consistent.keyspace;
         let scan = PeerScan {
             partition,
             keyspace,

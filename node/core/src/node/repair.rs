@@ -100,7 +100,8 @@ impl Node {
 
     /// Tells repair its rate limit, if that has changed. The cluster's override comes before this node's settings.
     pub(super) fn follow_repair_rate(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let (set, own) = (self.cluster.metadata.state().repair_rate(), self.config.limits.repair);
+        let set = self.cluster.metadata.state().repair_rate();
+        let own = self.config.limits.repair;
         let bytes = set.bytes_per_s.unwrap_or(own.bytes_per_s as u64);
         let rate = Moved { bytes, objects: set.objects_per_s.unwrap_or(own.objects_per_s as u64) };
         if rate != self.repairs.anti_entropy.rate() {

@@ -150,7 +150,8 @@ impl Node {
     }
 
     fn report_view(&self, now: Instant) -> ReportView<'_, ClientTag> {
-        let (today, wall) = (self.cluster.metadata.calendar().today, self.cluster.peers.clocks.wall(now));
+        let today = self.cluster.metadata.calendar().today;
+        let wall = self.cluster.peers.clocks.wall(now);
         ReportView {
             view: self.operator_view(),
             health: NodeHealth {

@@ -144,7 +144,8 @@ impl Rig {
     ) -> Result<ClientResponse, RequestError> {
         let call = ClientCall { deadline_ms: 1_000, request };
         let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
-        let (connection, request) = (self.connection, RequestId(1));
+        let connection = self.connection;
+        let request = RequestId(1);
         self.handle(Input::ClientCall { connection, request, caller, call });
         let began = self.now.instant;
         while self.client_responses.is_empty() && (self.is_storing || self.now.instant == began) {

@@ -33,7 +33,8 @@ impl Node {
         let Some(mut waiting) = self.set_aside.take() else { return };
         out.extend(waiting.decide(&self.rebalancing_view()).map(Effect::End));
         if waiting.begin_round(now) {
-            let (me, horizon) = (self.config.node, self.cluster.metadata.calendar().horizon);
+            let me = self.config.node;
+            let horizon = self.cluster.metadata.calendar().horizon;
             for &to in self.cluster.peers.alive.iter().filter(|node| **node != me) {
                 let probe = PeerRequest::Repair(RepairRequest::Sizes { flushes: false });
                 let call = PeerCall { horizon, ..PeerCall::new(PROBE_TIMEOUT, None, probe) };
@@ -52,7 +53,8 @@ impl Node {
 
     /// Returns the damaged file and the remedy, if a store is unusable.
     pub(super) fn damage_warning(&self) -> Option<String> {
-        let (file, name) = (self.set_aside.as_ref()?.damaged.as_ref()?, &self.config.name);
+        let file = self.set_aside.as_ref()?.damaged.as_ref()?;
+        let name = &self.config.name;
         Some(format!(
             "{file} of {name} is damaged; {name} refills itself as soon as the other replicas are complete: start all \
              nodes, or else stop {name} and run `shoal store set-aside {}` (docs/runbooks/damaged-disk.md#a-damaged-file)",

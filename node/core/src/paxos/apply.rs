@@ -28,7 +28,8 @@ pub(super) fn apply(
     version: Version,
     wall: WallTime,
 ) -> Result<NextContent, Unmet> {
-    let (greatest, lease) = (state.ledger.fence, state.ledger.lease);
+    let greatest = state.ledger.fence;
+    let lease = state.ledger.lease;
     let fence = fence.unwrap_or(greatest);
     if fence < greatest && *change != (Change::Refence { wrong: greatest }) {
         return Err(Unmet::Fenced { fence: greatest });
@@ -88,7 +89,8 @@ fn check_no_lease(state: &Versioned) -> Result<(), Unmet> {
 fn check_restricted(state: &Versioned, patch: &Value, parents: &str) -> Result<(), Unmet> {
     check_no_lease(state)?;
     let Some(value) = &state.value else { return Ok(()) };
-    let (target, patch) = (String::from_utf8_lossy(&value.bytes), String::from_utf8_lossy(&patch.bytes));
+    let target = String::from_utf8_lossy(&value.bytes);
+    let patch = String::from_utf8_lossy(&patch.bytes);
     if replaces_parent(&target, &patch, parents) { Err(Unmet::NotAnObject) } else { Ok(()) }
 }
 

@@ -85,7 +85,8 @@ impl<T> Proposer<T> {
             at.out.push(unsettled(&queue.place, state));
         }
 
-        let (now, mut shown) = (at.cluster.now.instant, None);
+        let now = at.cluster.now.instant;
+        let mut shown = None;
         for mut waiter in std::mem::take(&mut queue.batch) {
             if waiter.is_blocked() {
                 let until = waiter.deadline.min(now + intent_wait(at.cluster.farthest(queue.partition)));

@@ -75,7 +75,8 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
         ensure_count("bytes of a fair cache", self.bytes.total(), self.entries.sum(|_, entry| entry.bytes))?;
         ensure("a fair cache is within its limit", self.bytes.total() <= self.bytes_max)?;
 
-        let (mut owners, mut bytes) = (BTreeMap::<_, BTreeMap<_, _>>::new(), Shares::default());
+        let mut owners = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut bytes = Shares::default();
         for (key, entry) in self.entries.select(|_, _| true) {
             let keys = owners.entry(entry.owner).or_default();
             bytes.add(entry.owner, entry.bytes);

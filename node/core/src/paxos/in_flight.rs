@@ -57,7 +57,8 @@ impl OpenVotes {
         bytes: usize,
     ) -> Option<(RequestId, Instant)> {
         let VoterShare { to, tenant } = voter;
-        let (weight, deadline) = (PEER_REQUEST_BYTES + bytes, now + RESPONSE_TIMEOUT);
+        let weight = PEER_REQUEST_BYTES + bytes;
+        let deadline = now + RESPONSE_TIMEOUT;
         let load = self.loads.entry(to).or_default();
         if load.total() >= LOAD_MAX && !load.admits(LOAD_MAX, tenant, weight) {
             return None;

@@ -42,7 +42,8 @@ impl LeaseAges {
         requesters: impl Iterator<Item = Tenant> + Clone,
     ) -> bool {
         let Some(lease) = state.ledger.lease else { return false };
-        let (version, hash) = (state.ledger.version, place.row_hash());
+        let version = state.ledger.version;
+        let hash = place.row_hash();
         let key = |copy_of| (place.keyspace, hash, copy_of);
         let known = |ages: &Self, copy_of| {
             let entry = ages.0.get(&key(copy_of)).copied();
@@ -91,7 +92,8 @@ mod tests {
             let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: key.to_string().into() };
             ages.has_ended(Instant(1_000 * ms), &place, &state, [Tenant::of(tenant)].into_iter())
         };
-        let (reader, contender) = (1, 2);
+        let reader = 1;
+        let contender = 2;
         assert!(!has_ended(0, 0, reader) && !has_ended(500, 0, contender));
 
         for key in 1..=BYTES_MAX / ENTRY_BYTES {

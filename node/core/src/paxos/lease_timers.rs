@@ -146,7 +146,8 @@ mod tests {
                 Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{number:<1000}").into() };
             RowKey::new(place.partition(ReplicationClass::new(3, 2, 2)), &place)
         };
-        let (mut timers, lease) = (LeaseTimers::default(), LockLease { version: Version(1), lease_ms: 100 });
+        let mut timers = LeaseTimers::default();
+        let lease = LockLease { version: Version(1), lease_ms: 100 };
         for at in (1..10_000).chain([0]) {
             timers.insert(key(at), LeaseTimer { lease, ends_at: Instant(at), due: Instant(at) });
         }

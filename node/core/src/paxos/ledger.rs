@@ -99,7 +99,9 @@ impl Draft {
         write: &ConditionalWrite,
         decide: impl FnOnce(&mut Self) -> Result<Outcome, Unapplied>,
     ) -> Result<Outcome, Unapplied> {
-        let (idempotency_key, digest, ledger) = (write.idempotency_key, write.digest(), &self.state.ledger);
+        let idempotency_key = write.idempotency_key;
+        let digest = write.digest();
+        let ledger = &self.state.ledger;
         let earlier =
             ledger.stored_results.iter().position(|stored| stored.idempotency_key.slot == idempotency_key.slot);
         let stored = earlier.map(|at| ledger.stored_results[at]).filter(|_| !Rule::StoredResultsAreRead.is_broken());
@@ -133,7 +135,8 @@ impl Draft {
     /// Drops old stored results and records, and returns the state with its ballot.
     pub(super) fn finish(mut self) -> Versioned {
         self.drop_old_records();
-        let (ledger, limits) = (&mut self.state.ledger, self.limits);
+        let ledger = &mut self.state.ledger;
+        let limits = self.limits;
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
         let aged_count = ledger.stored_results.partition_point(|stored| stored.idempotency_key.stamp < oldest);
         let kept_count = (ledger.stored_results.len() - aged_count).clamp(limits.count_min, limits.count_max);
@@ -251,7 +254,8 @@ mod tests {
     #[test]
     fn only_the_token_of_a_lease_renews_and_releases_it() {
         let acquire = || Change::Acquire { value: Value::json("1"), lease_ms: 100 };
-        let (own, other) = (Version(10_001), Version(10_002));
+        let own = Version(10_001);
+        let other = Version(10_002);
         let renewals = [Change::Renew { fence: own }, Change::Renew { fence: other }];
         let releases = [other, own, own].map(|fence| Change::Release { fence });
 

@@ -122,7 +122,8 @@ impl Poll {
             self.newest = Versioned::missing(horizon);
             let ledger = &mut self.newest.ledger;
             if Rule::MissingRowsRefuseOldStamps.is_broken() {
-                (ledger.dropped, ledger.records_dropped) = (Stamp(0), Stamp(0));
+                ledger.dropped = Stamp(0);
+                ledger.records_dropped = Stamp(0);
             } else if Rule::PurgedKeysShowTheFloor.is_broken() {
                 ledger.version = Version(0);
             }

@@ -192,7 +192,8 @@ impl<T> KeyQueue<T> {
 
     /// Leaves the end of the batch to the next round, if the requests or the value are large.
     fn limit_batch(&mut self) {
-        let (mut bytes, mut value_bytes) = (0, self.value_bytes);
+        let mut bytes = 0;
+        let mut value_bytes = self.value_bytes;
         let last = self.batch.iter().position(|waiter| {
             value_bytes = value_bytes.max(waiter.bytes);
             bytes += if waiter.load() > 1 { value_bytes } else { waiter.bytes };
@@ -456,7 +457,8 @@ mod tests {
         let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
         let mut queue = KeyQueue::new(place, Partition { class: ReplicationClass::new(3, 0, 0), index: 0 });
         for tenant in tenants {
-            let (deadline, tenant) = (Instant(0), Tenant::of(*tenant));
+            let deadline = Instant(0);
+            let tenant = Tenant::of(*tenant);
             let (write, may_only_remove, was_proposed, outcome) = Default::default();
             queue.push(Waiter {
                 from: Some(()),

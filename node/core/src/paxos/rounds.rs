@@ -170,7 +170,8 @@ impl<T> Proposer<T> {
     }
 
     fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
-        let (now, tenant) = (at.cluster.now.instant, queue.payer());
+        let now = at.cluster.now.instant;
+        let tenant = queue.payer();
         match poll.phase {
             RoundPhase::Peek => self.peeked(at, queue, poll.newest),
             RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
@@ -231,7 +232,8 @@ impl<T> Proposer<T> {
 
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
-        let (now, tenant) = (at.cluster.now, queue.payer());
+        let now = at.cluster.now;
+        let tenant = queue.payer();
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         queue.value_bytes = value_bytes(&state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
@@ -287,7 +289,8 @@ impl<T> Proposer<T> {
 
         self.remembered.timers.decided(at.cluster, RowKey::new(queue.partition, &queue.place), LockLease::of(state));
         self.metrics.rounds += 1;
-        (queue.failures_count, queue.failed_sponsor) = (0, None);
+        queue.failures_count = 0;
+        queue.failed_sponsor = None;
         queue.release_permit(&mut self.shares);
     }
 
@@ -311,7 +314,8 @@ impl<T> Proposer<T> {
 
     /// Notes for handoff the replicas that do not accept the state.
     fn note_pending_handoffs(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
-        let (cluster, partition) = (at.cluster, queue.partition);
+        let cluster = at.cluster;
+        let partition = queue.partition;
         let owners = || cluster.rings.each_owner(partition).map(|node| (node, poll.lsn_at(cluster, node)));
         let Some((by, lsn)) = owners().find(|(_, lsn)| lsn.is_some()) else { return };
 

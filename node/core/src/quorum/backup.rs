@@ -221,7 +221,8 @@ pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), Request
 pub(super) fn all_of(cluster: ClusterView<'_>, partition: Partition, pinned: &[NodeId]) -> Result<Tally, RequestError> {
     let mut replicas = cluster.rings.owners(partition);
     replicas.retain(|node| pinned.contains(node) && cluster.is_readable(*node));
-    let (replied, needed) = (saturating_u8(replicas.len()), saturating_u8(pinned.len()));
+    let replied = saturating_u8(replicas.len());
+    let needed = saturating_u8(pinned.len());
     if replied < needed {
         return Err(RequestError::Unavailable { replied, needed, region: None });
     }

@@ -362,7 +362,8 @@ impl Read {
 
     fn got(&self, cx: &OpContext<'_>) -> Got {
         // If nothing has changed since the client's last request, its own context saves two hashes.
-        let (keys, object) = (cx.cluster.context_keys, self.merged.encode());
+        let keys = cx.cluster.context_keys;
+        let object = self.merged.encode();
         let same = self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
         let seal =
             || EncodedContext::seal_of(keys, &self.place, &object).expect("the object was decoded or encoded before");
@@ -394,7 +395,8 @@ impl Read {
 
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
         // The read may wait for late replicas, and nothing counts the context then.
-        (self.responded, self.min_ctx) = (true, None);
+        self.responded = true;
+        self.min_ctx = None;
         Step::Respond(result)
     }
 
@@ -457,7 +459,8 @@ impl Read {
         // If this node holds the object, the usual response is `Same`.
         let usual_bytes = if self.have.is_some() { SMALL_BYTES } else { MEDIUM_BYTES };
         let bytes_max = cx.limit_for(node, self.bytes_max.unwrap_or(usual_bytes));
-        let (place, footprint) = (self.place.clone(), self.footprint.clone());
+        let place = self.place.clone();
+        let footprint = self.footprint.clone();
         cx.send_request(node, ReplicaRequest::Get { place, have: self.have, bytes_max, footprint });
     }
 

@@ -259,7 +259,8 @@ impl ScanPages {
             return Halt::NextPlan;
         }
 
-        let (bytes_max, weight_before) = (cx.response_bytes_max, self.work.weight);
+        let bytes_max = cx.response_bytes_max;
+        let weight_before = self.work.weight;
         loop {
             if let Some(stop) = self.limit_reached(bytes_max) {
                 return stop;

@@ -98,7 +98,8 @@ impl Scope {
             return Err(RequestError::BadRequest { reason: "r and w must be at least 1".into() });
         }
         let mut tally = Tally::new(Vec::with_capacity(1 + cluster.rings.older().len()));
-        let (level, mut weak) = (self.level(), false);
+        let level = self.level();
+        let mut weak = false;
         let mut quorum_of = |set: ReplicaSet<'_>| -> Quorum {
             let promised = standard(set.numbers);
             let needed = requested.map_or(promised, |requested| requested.min(set.numbers.n));

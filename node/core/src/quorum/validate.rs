@@ -250,7 +250,8 @@ pub(crate) fn time_known(
 
 /// Describes a time that is `ms` ahead of the trusted time.
 pub(crate) fn clock_step(ms: i64) -> String {
-    let (seconds, side) = (ms.unsigned_abs() / 1_000, if ms > 0 { "ahead of" } else { "behind" });
+    let seconds = ms.unsigned_abs() / 1_000;
+    let side = if ms > 0 { "ahead of" } else { "behind" };
     format!(
         "the clocks are {seconds} s {side} the last time that the cluster knows: values that expire cannot be written \
          until the clocks are corrected, or have kept this time for ten minutes"

@@ -61,7 +61,8 @@ impl Watch {
             validate::names(&[], key)?;
         }
         // As in `Watched`, copies let go of the request's buffer.
-        let [from, to] = [watch.from, watch.to].map(|key| key.as_deref().map(Bytes::copy_from_slice));
+        let from = watch.from.as_deref().map(Bytes::copy_from_slice);
+        let to = watch.to.as_deref().map(Bytes::copy_from_slice);
         let keys = (from.map_or(Bound::Unbounded, Bound::Included), to.map_or(Bound::Unbounded, Bound::Excluded));
 
         let unbounded = match watch.cursor {
@@ -97,7 +98,8 @@ impl Watch {
                 return step;
             }
             self.joins_until = None;
-            let (marks, horizon) = (self.cursor.marks.clone(), self.cursor.horizon);
+            let marks = self.cursor.marks.clone();
+            let horizon = self.cursor.horizon;
             self.poll = Some(Box::new(ChangePoll::new(self.watched.clone(), PollKind::Own, marks, horizon)));
         }
         self.step_poll(cx, ChangePoll::woken)
@@ -214,7 +216,8 @@ impl Watch {
 
     /// Responds with the news of the shared poll, or waits for some. Returns `None` if that poll cannot serve the cursor.
     fn follow(&mut self, cx: &mut OpContext<'_>) -> Option<Step> {
-        let (now, id) = (cx.cluster.now.instant, self.cursor.receipt?.poll);
+        let now = cx.cluster.now.instant;
+        let id = self.cursor.receipt?.poll;
         if !self.watched.leads_on(cx.cluster, &self.cursor.marks) {
             return None;
         }

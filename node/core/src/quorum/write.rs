@@ -351,7 +351,8 @@ impl Write {
 
     /// Returns the error of a write without quorum: `Unknown` if some replica may have stored it.
     fn outcome_unknown(&self) -> RequestError {
-        let (acked, needed) = (self.tally.responses_count(), self.tally.needed());
+        let acked = self.tally.responses_count();
+        let needed = self.tally.needed();
         if self.may_apply() || acked > 0 {
             RequestError::Unknown { acked, needed }
         } else if self.is_full {

@@ -127,7 +127,8 @@ impl Holding {
     /// Returns the other holders of a partition that `me` owns.
     pub(crate) fn of(rings: &Rings, me: NodeId, partition: Partition) -> Self {
         let others: BTreeSet<NodeId> = rings.each_owner(partition).filter(|node| *node != me).collect();
-        let (target, region) = (rings.target(), rings.region_of(me));
+        let target = rings.target();
+        let region = rings.region_of(me);
         // The own replica set has all that this node has acknowledged, unless it has no other copy or is being filled.
         let suffices = rings.iter().all(|ring| {
             ring.regions(partition.class).eq(target.regions(partition.class))
@@ -174,7 +175,8 @@ impl Heals {
 
     /// Takes the keyspaces, and drops the rows that this node no longer has to hold.
     pub(super) fn hold(&mut self, held: &HeldData) {
-        (self.keyspaces, self.consistent) = (held.keyspaces.clone(), held.consistent.clone());
+        self.keyspaces = held.keyspaces.clone();
+        self.consistent = held.consistent.clone();
         self.keep(|key| {
             let keyspaces = held.keyspaces.get(&key.partition().class);
             held.partitions.contains_key(&key.partition()) && keyspaces.is_none_or(|all| all.contains(&key.keyspace()))
@@ -409,7 +411,8 @@ mod tests {
     fn quarantined(has_lost_rows: bool, is_consistent: bool) -> Heals {
         let keyspaces = [(PARTITION.class, [0, 1, 2].map(KeyspaceId).into())].into();
         let consistent = is_consistent.then_some(KeyspaceId(1)).into_iter().collect();
-        let [from, to] = ["b", "y"].map(|name| Bytes::copy_from_slice(key(name).position()));
+        let from = Bytes::copy_from_slice(key("b").position());
+        let to = Bytes::copy_from_slice(key("y").position());
 
         let mut heals = Heals::default();
         heals.hold(&HeldData { partitions: held(), keyspaces, consistent, ..HeldData::default() });
@@ -424,7 +427,8 @@ mod tests {
 
     #[test]
     fn a_quarantine_ends_when_each_key_that_enough_others_list_is_restored() {
-        let (mut heals, mut restored) = (quarantined(true, false), BTreeSet::new());
+        let mut heals = quarantined(true, false);
+        let mut restored = BTreeSet::new();
         loop {
             match heals.next(Instant(0), &held(), |_| true).unwrap() {
                 HealStep::List { to, scan } => {
@@ -450,7 +454,8 @@ mod tests {
     #[test]
     fn a_key_that_is_damaged_on_another_holder_too_holds_back_no_other_key() {
         for is_consistent in [false, true] {
-            let (mut heals, mut now) = (quarantined(true, is_consistent), Instant(0));
+            let mut heals = quarantined(true, is_consistent);
+            let mut now = Instant(0);
             let is_damaged = |node, row: &RowKey| node == NodeId(2) && *row == key("k");
             let rest = (0..99).find_map(|_| {
                 match heals.next(now, &held(), |_| true) {

@@ -257,7 +257,8 @@ impl Handoff {
         let JobSource::Feed(stretch) = &mut job.source else { return };
         if page.floor > stretch.from {
             // Anti-entropy must run anyway, and also finds what the feed still has.
-            let (peer, partition) = (job.target, job.partition);
+            let peer = job.target;
+            let partition = job.partition;
             self.pending_handoffs.keep(|target, other| (target, other) != (peer, partition));
             self.metrics.pending_handoffs_lost += 1;
             out.push(HandoffEffect::Lost { peer, partition });
@@ -403,7 +404,8 @@ impl Handoff {
     /// Continues a job after a page was delivered.
     fn go_on(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (target, partition) = (job.target, job.partition);
+        let target = job.target;
+        let partition = job.partition;
         match &mut job.source {
             JobSource::Feed(stretch) => {
                 let progress = self.pending_handoffs.advance((target, partition), *stretch);
@@ -413,7 +415,9 @@ impl Handoff {
                 let goes_on = progress == FeedProgress::Unfinished && !are_due(&self.hints, now, target);
                 let next = if goes_on { self.pending_handoffs.begin(target) } else { None };
                 if let Some((partition, after)) = next {
-                    (job.partition, *stretch, job.stage) = (partition, FeedStretch::after(after), JobStage::Reading);
+                    job.partition = partition;
+                    *stretch = FeedStretch::after(after);
+                    job.stage = JobStage::Reading;
                     out.push(HandoffEffect::ReadFeed { job: id, partition, after });
                 } else {
                     self.jobs.remove(&id);
@@ -521,7 +525,8 @@ mod tests {
     fn a_hint_waits_for_its_target_until_its_holder_leaves_and_another_node_takes_it_over() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, heir) = (NodeId(5), NodeId(8));
+        let target = NodeId(5);
+        let heir = NodeId(8);
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([heir]));
         assert!(handoff.admit(now, (target, partition), None, 100));
@@ -554,7 +559,8 @@ mod tests {
     fn pending_handoffs_that_keep_coming_do_not_hold_up_hints() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, partition) = (NodeId(5), |index| Partition { class: ReplicationClass::new(3, 0, 0), index });
+        let target = NodeId(5);
+        let partition = |index| Partition { class: ReplicationClass::new(3, 0, 0), index };
         handoff.reach(now, BTreeSet::from([target]));
         assert!(handoff.admit(now, (target, partition(0)), None, 100));
         for index in 1..9 {
@@ -578,20 +584,24 @@ mod tests {
     fn hints_are_served_at_once_beside_new_hints_and_a_feed_that_never_ends() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, partition) = (NodeId(5), |index| Partition { class: ReplicationClass::new(3, 0, 0), index });
+        let target = NodeId(5);
+        let partition = |index| Partition { class: ReplicationClass::new(3, 0, 0), index };
         handoff.reach(now, BTreeSet::from([target]));
         for index in 0..4 {
             assert!(handoff.admit(now, (target, partition(index)), None, 100));
         }
         handoff.note_pending_handoff(now, target, partition(0), Lsn(0));
 
-        let (mut effects, mut delivered) = (later(&mut handoff, &mut now), Vec::new());
+        let mut effects = later(&mut handoff, &mut now);
+        let mut delivered = Vec::new();
         for _ in 0..12 {
             assert!(handoff.admit(now, (target, partition(0)), None, 100));
             handoff.note_pending_handoff(now, target, partition(0), Lsn(0));
             match effects.pop() {
                 Some(HandoffEffect::ReadFeed { job, .. }) => {
-                    let (changes, damaged, end) = (Vec::new(), Vec::new(), Lsn(1));
+                    let changes = Vec::new();
+                    let damaged = Vec::new();
+                    let end = Lsn(1);
                     let page = FeedPage { changes, damaged, next: end, limit: end, finished: true, floor: Lsn(0) };
                     handoff.feed_read(now, job, page, &mut effects);
                 }
@@ -629,7 +639,8 @@ mod tests {
 
     #[test]
     fn a_cursor_below_the_floor_of_the_feed_is_left_to_anti_entropy() {
-        let (mut handoff, mut now) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000));
+        let mut handoff = Handoff::new(HandoffLimits::default());
+        let mut now = Instant(1_000_000);
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([NodeId(5)]));
         handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
@@ -669,7 +680,9 @@ mod tests {
 
     #[test]
     fn a_hint_that_reaches_the_store_after_its_job_began_gets_another_job() {
-        let (mut handoff, now, target) = (Handoff::new(HandoffLimits::default()), Instant(1), NodeId(2));
+        let mut handoff = Handoff::new(HandoffLimits::default());
+        let now = Instant(1);
+        let target = NodeId(2);
         let partition = Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 };
         for is_late in [false, true] {
             assert!(handoff.admit(now, (target, partition), None, 10));

@@ -99,8 +99,8 @@ impl Repair {
         let now = self.now;
         if self.monitor.check_at.take_if(|at| *at <= now).is_none() {
             if self.monitor.check_at.is_none() && !self.exchanges.is_empty() {
-                (self.monitor.meter, self.monitor.check_at) =
-                    (ProgressMeter::new(self.me, now), Some(now + CHECK_PERIOD));
+                self.monitor.meter = ProgressMeter::new(self.me, now);
+                self.monitor.check_at = Some(now + CHECK_PERIOD);
             }
             return;
         }
@@ -135,7 +135,8 @@ impl Repair {
     }
 
     fn check_stalls(&mut self) {
-        let (now, Monitor { stalls, exhausted, .. }) = (self.now, &mut self.monitor);
+        let now = self.now;
+        let Monitor { stalls, exhausted, .. } = &mut self.monitor;
         // Requests for roots can wait for an hour, and ingestions for ever.
         for RepairCall { to, began, purpose, .. } in self.calls.iter().filter(|call| now.since(call.began) > CALL_MAX) {
             let (CallPurpose::Exchange { with, tag, .. } | CallPurpose::Ingest { with, tag }) = purpose else {

@@ -80,7 +80,8 @@ impl ProgressMeter {
         };
 
         if let (Some((from, first)), Some((to, last))) = (self.samples.front(), self.samples.back()) {
-            let (seconds, bytes) = (to.since(*from).as_secs(), last.bytes_done.saturating_sub(first.bytes_done));
+            let seconds = to.since(*from).as_secs();
+            let bytes = last.bytes_done.saturating_sub(first.bytes_done);
             let (left, done) = match progress.bytes_left {
                 0 => (progress.left, last.done.saturating_sub(first.done)),
                 bytes_left => (bytes_left, bytes),

@@ -30,7 +30,8 @@ pub(super) struct RateLimit {
 
 impl RateLimit {
     pub(super) fn new(bytes_per_s: u64, objects_per_s: u64) -> Self {
-        let [bytes, objects] = [bytes_per_s, objects_per_s].map(|rate| LeakyBucket::new(rate, rate));
+        let bytes = LeakyBucket::new(bytes_per_s, bytes_per_s);
+        let objects = LeakyBucket::new(objects_per_s, objects_per_s);
         Self { bytes, objects }
     }
 

@@ -180,7 +180,8 @@ mod tests {
     #[test]
     fn after_a_restart_the_scrub_continues_within_its_partition() {
         let held = [0, 1, 2].map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index });
-        let [mut scrub, mut restarted] = [(); 2].map(|()| Scrub::new(Duration::from_secs(100)));
+        let mut scrub = Scrub::new(Duration::from_secs(100));
+        let mut restarted = Scrub::new(Duration::from_secs(100));
         scrub.begin(Instant(0), Some(held[0]));
         scrub.next(Instant(0), held.into_iter());
         scrub.verified(Instant(0), held[1], VerifyReport { next: Some("k".into()), ..VerifyReport::default() });

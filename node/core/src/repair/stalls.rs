@@ -67,7 +67,9 @@ impl Stalls {
         // A cut may take all the time that it was given for its flush.
         let since = if step.kind == FailedStepKind::Cut { step.at } else { step.began };
         let setback = self.setbacks.or_insert_with(pair, || Setback { since, ..Setback::default() });
-        (setback.last, setback.merged_count, setback.successes_count) = (Some(step.clone()), 0, successes_count);
+        setback.last = Some(step.clone());
+        setback.merged_count = 0;
+        setback.successes_count = successes_count;
 
         // If all walks with a peer time out one after the other, none is tried again for long.
         if step.kind == FailedStepKind::Walk {
@@ -107,7 +109,9 @@ impl Stalls {
     /// Notes that the peer has sent the rows from a position on.
     pub(super) fn reached(&mut self, now: Instant, pair: ReplicaPair, position: &[u8]) {
         if let Some(setback) = self.setbacks.get_mut(&pair).filter(|setback| *setback.furthest < *position) {
-            (setback.since, setback.last, setback.furthest) = (now, None, Bytes::copy_from_slice(position));
+            setback.since = now;
+            setback.last = None;
+            setback.furthest = Bytes::copy_from_slice(position);
         }
     }
 
@@ -117,7 +121,8 @@ impl Stalls {
         let Some(setback) = self.setbacks.get_mut(&pair) else { return };
         setback.merged_count += count;
         if setback.merged_count >= PROGRESS_COUNT_MIN {
-            (setback.since, setback.last) = (now, None);
+            setback.since = now;
+            setback.last = None;
         }
     }
 
@@ -223,7 +228,8 @@ mod tests {
     #[test]
     fn walks_that_fail_one_after_the_other_are_stalled_unless_some_succeed() {
         let pair = |index: u8| (Partition { index: index.into(), ..PAIR.0 }, PAIR.1);
-        let [mut failing, mut mixed] = [Stalls::default(), Stalls::default()];
+        let mut failing = Stalls::default();
+        let mut mixed = Stalls::default();
         for minute in 0..3 {
             failing.failed(pair(minute), &step(minute, Walk));
             mixed.failed(pair(minute), &step(minute, Walk));

@@ -38,8 +38,9 @@ impl<T: Clone> Replica<T> {
             }
         };
 
-        let (rows_max, bytes_max, content) =
-            (KEYS_COUNT_MAX, FEED_KEYS_BYTES, FeedContent::Keys { keyspace: request.keyspace });
+        let rows_max = KEYS_COUNT_MAX;
+        let bytes_max = FEED_KEYS_BYTES;
+        let content = FeedContent::Keys { keyspace: request.keyspace };
         let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
         let id = self.store.feed(page, &mut self.store_effects);
         self.feeds.insert(id, KeysRequest { from, tenant, request, after });

@@ -57,7 +57,8 @@ pub(super) fn rows(mut page: ScanPage) -> PeerResponse {
         None => {}
     }
 
-    let (mut arena, mut shared) = (Arena::default(), Bytes::new());
+    let mut arena = Arena::default();
+    let mut shared = Bytes::new();
     let row = |row: ScanRow| {
         let (collection, key) = row.key.names();
         // Comparing empty slices is slow.

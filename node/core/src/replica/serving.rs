@@ -189,7 +189,8 @@ impl<T: Clone> Replica<T> {
         out: &mut Vec<ReplicaEffect<T>>,
     ) {
         let written_bytes = incoming.request.written_bytes().unwrap_or(0);
-        let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
+        let memtables_bytes = self.store.memtables_bytes();
+        let unsynced_count = self.unsynced.len();
         let unsynced_bytes = self.store.unsynced_bytes();
         self.store.take_used_bytes();
         self.unsynced.look(now.instant);
@@ -253,7 +254,8 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
             | ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
                 operation.expire_values_by_default(*expires_at);
-                let (observed, offline) = (observed.as_deref(), offline.as_deref());
+                let observed = observed.as_deref();
+                let offline = offline.as_deref();
                 let basis = Basis { observed, dated_after: *dated_after, is_blind: *is_blind, offline, is_mint };
                 self.bind(cx, &key(place), operation, basis)
             }

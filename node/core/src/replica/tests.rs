@@ -51,8 +51,10 @@ impl Bench {
 
     fn with(budget: StoreBudget) -> Self {
         let leases = StoreLeases { incarnation: Actor(9), lsns_end: 0 };
-        let (memtable, rows, blobs, free_space) =
-            (Memtable::default(), RowsAt::default(), BTreeMap::new(), DiskSpace::Enough);
+        let memtable = Memtable::default();
+        let rows = RowsAt::default();
+        let blobs = BTreeMap::new();
+        let free_space = DiskSpace::Enough;
         let recovered =
             Recovered { created: true, cluster: None, leases, memtable, free_space, rows, blobs, damaged_records: 0 };
         let mut store = Store::new(budget, recovered, &mut Vec::new());
@@ -68,7 +70,8 @@ impl Bench {
     }
 
     fn request(&mut self, tenant: u64, request: ReplicaRequest) {
-        let (deadline, from) = (self.now.instant + Duration::from_secs(60), tenant);
+        let deadline = self.now.instant + Duration::from_secs(60);
+        let from = tenant;
         // The upper half of the number is the subject.
         let tenant = Some(Tenant { credential: tenant % (1 << 32), subject: tenant >> 32, weight: self.weight });
         let incoming = IncomingRequest::new(from, deadline, PARTITION, tenant, request);
@@ -90,7 +93,9 @@ impl Bench {
     }
 
     fn scan(&mut self, tenant: u64) {
-        let (keyspace, prefix, bytes_max) = (KeyspaceId(1), Bytes::new(), u32::MAX);
+        let keyspace = KeyspaceId(1);
+        let prefix = Bytes::new();
+        let bytes_max = u32::MAX;
         let scan = PeerScan {
             partition: PARTITION,
             keyspace,
@@ -116,7 +121,8 @@ impl Bench {
 
     /// Completes the reads that have begun. Each loaded row has `object`, and each page is empty. Returns the loaded keys.
     fn complete(&mut self, object: &Object) -> Vec<RowKey> {
-        let (mut loaded, at) = (Vec::new(), RowsAt::default());
+        let mut loaded = Vec::new();
+        let at = RowsAt::default();
         let row = Some(RowRead::Found(StoredRow { object: object.encode(), lsn: Lsn(0), digest: Some(Digest(1)) }));
         for read in self.reads() {
             let done = if let ReadEffect::Scan(request) = read {

@@ -73,7 +73,8 @@ impl<T: Clone> Replica<T> {
         key: &'k RowKey,
         has_read: bool,
     ) -> WriteChecks<'k> {
-        let (write, is_lww) = (RowWrite::new(cx.tenant, key, &self.store), self.store.is_lww(key));
+        let write = RowWrite::new(cx.tenant, key, &self.store);
+        let is_lww = self.store.is_lww(key);
         WriteChecks { key, write, is_lww, limits: self.limits, now: cx.now, calendar: self.calendar, has_read }
     }
 }

@@ -38,7 +38,8 @@ pub fn vote(
                 return Ok(refusal);
             }
 
-            let (standing, promise) = (Standing { promised: *epoch, ..before }, epoch.promise());
+            let standing = Standing { promised: *epoch, ..before };
+            let promise = epoch.promise();
             let bytes = promise.encode();
             (Vote { is_granted: true, standing, object: shown(*have) }, Some((promise, bytes)))
         }
@@ -64,7 +65,8 @@ impl<T: Clone> Replica<T> {
     ) -> Result<(), Unserved> {
         let free_space = self.store.free_space();
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let (held, held_lsn) = (visible.bytes(), visible.lsn());
+        let held = visible.bytes();
+        let held_lsn = visible.lsn();
         let (vote, delta) = vote(&held, request, self.calendar)?;
 
         let voted = |lsn| ReplicaEffect::Voted { to: cx.from, partition: cx.partition, lsn, vote };
@@ -117,7 +119,8 @@ enum BareStep {
 
 impl BareStep {
     fn of(held: &Bytes, delta: &Object) -> Option<Self> {
-        let (before, after) = (Versioned::of(&Object::decode_shared(held).ok()?)?, Versioned::of(delta)?);
+        let before = Versioned::of(&Object::decode_shared(held).ok()?)?;
+        let after = Versioned::of(delta)?;
         if after.values_bytes() > before.values_bytes() {
             None
         } else if before.ledger.has_open_transaction() {

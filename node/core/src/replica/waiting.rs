@@ -104,7 +104,8 @@ impl<T> Parked<T> {
             self.large_rows.retain(|_, (_, until)| now < *until);
             let (largest, until) = self.large_rows.entry(tenant).or_default();
             if bytes >= *largest / 2 {
-                (*largest, *until) = (bytes.max(*largest), now + LARGE_FOR);
+                *largest = bytes.max(*largest);
+                *until = now + LARGE_FOR;
             }
         }
     }

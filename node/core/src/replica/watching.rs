@@ -71,7 +71,8 @@ impl<T: Clone> Replica<T> {
         mut wait: WatchEnd,
     ) {
         let RequestContext { now, from, deadline, partition, tenant, out, .. } = cx;
-        let (place, below) = (request.place(), matches!(request, WatchRequest::PartitionChanges { .. }));
+        let place = request.place();
+        let below = matches!(request, WatchRequest::PartitionChanges { .. });
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }
@@ -114,7 +115,8 @@ impl<T: Clone> Replica<T> {
         let Changed { id, mut keys, through, is_gap, has_more } = found;
         if let Some(from) = self.watches.take(id) {
             let shortened = shorten(&mut keys);
-            let (through, has_more) = (self.mark(shortened.unwrap_or(through)), has_more || shortened.is_some());
+            let through = self.mark(shortened.unwrap_or(through));
+            let has_more = has_more || shortened.is_some();
             let places = keys.into_iter().map(|(key, lsn)| (key.place(), lsn));
             let (collections, keys) = places.map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
             let response = WatchResponse::Changed { keys, through, is_gap, collections, has_more };
@@ -141,7 +143,9 @@ impl<T: Clone> Replica<T> {
     }
 
     fn empty_report(&self, to: T, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
-        let (keys, collections, through) = (Vec::new(), Vec::new(), self.mark(through));
+        let keys = Vec::new();
+        let collections = Vec::new();
+        let through = self.mark(through);
         let response = WatchResponse::Changed { keys, through, is_gap, collections, has_more: true };
         ReplicaEffect::Respond { to, response: PeerResponse::Watch(response) }
     }

@@ -108,7 +108,8 @@ mod tests {
             outcome,
         });
 
-        let [stored, bare] = [stored, bare].map(|state| merge(&state.object(), &Epoch(5).promise()).encode());
+        let stored = merge(&stored.object(), &Epoch(5).promise()).encode();
+        let bare = merge(&bare.object(), &Epoch(5).promise()).encode();
         let shown = held(Some(&PeerResponse::State { object: stored, digest: Digest(1) }));
         assert_eq!(shown.unwrap().object, bare);
     }

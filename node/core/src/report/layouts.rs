@@ -46,7 +46,8 @@ impl OperatorView<'_> {
             }
             shares
         };
-        let (now, then) = (shares(before), shares(&after));
+        let now = shares(before);
+        let then = shares(&after);
 
         let intent = target.layout().intent();
         let nodes: BTreeSet<NodeId> = intent.nodes.keys().chain(staged.keys()).copied().collect();
@@ -56,7 +57,8 @@ impl OperatorView<'_> {
         let parting = decommission::parting(rings, self.gossip, self.state.presence);
         let node = |node: NodeId| {
             let share = |shares: &SortedMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
-            let (now, then) = (share(&now), share(&then));
+            let now = share(&now);
+            let then = share(&then);
             LayoutNode {
                 node,
                 name: self.name_of(node),
@@ -114,7 +116,8 @@ fn size(sizes: Option<&Sizes>, partition: Partition) -> u64 {
 fn moves(class: ReplicationClass, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {
     let mut moves = ClassMoves { class, partitions: 0, bytes: sizes.map(|_| 0) };
     for partition in partitions(class) {
-        let (old, new) = (before.preference(partition), after.preference(partition));
+        let old = before.preference(partition);
+        let new = after.preference(partition);
         let gained = new.primaries.iter().filter(|node| !old.is_primary(**node)).count();
         moves.partitions += u32::try_from(gained).unwrap_or(u32::MAX);
         moves.bytes = moves.bytes.map(|bytes| bytes + gained as u64 * size(sizes, partition));

@@ -26,7 +26,8 @@ impl OperatorView<'_> {
         let lost = self.rebalancing.lost_votes();
         let mut warnings = Vec::new();
         if !lost.nodes.is_empty() {
-            let (count, nodes) = (lost.partitions.len(), self.listed(lost.nodes.iter()));
+            let count = lost.partitions.len();
+            let nodes = self.listed(lost.nodes.iter());
             warnings.push(format!(
                 "consistent keys of {count} partitions are unavailable, because {nodes} lost data and too few other replicas \
                  have the votes: start each with its original data directory, or run `shoal cluster accept-data-loss`"

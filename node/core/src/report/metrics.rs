@@ -173,7 +173,8 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     fn row_metrics(&self) -> [(&'static str, u64); 11] {
-        let (mut kept, mut dropped) = (RowCounts::default(), RowCounts::default());
+        let mut kept = RowCounts::default();
+        let mut dropped = RowCounts::default();
         for (keyspace, counts) in &self.stores.keyspaces {
             let sum = if self.view.metadata.state().is_dropped(*keyspace) { &mut dropped } else { &mut kept };
             sum.add(counts);

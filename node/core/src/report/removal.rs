@@ -27,7 +27,8 @@ impl OperatorView<'_> {
         let way_out = "start the nodes that are down, or accept the loss of data that only lost disks have";
         let short = self.short_of_replicas(node);
         if !short.is_empty() {
-            let (count, names) = (short.len(), names(&short));
+            let count = short.len();
+            let names = names(&short);
             return refused(format!(
                 "{count} partitions have fewer complete replicas than a read or a write needs; {way_out} ({names})"
             ));
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn partitions_are_named_by_class_and_as_ranges() {
-        let [one, two] = [1, 2].map(|n| ReplicationClass::new(n, 0, 1));
+        let one = ReplicationClass::new(1, 0, 1);
+        let two = ReplicationClass::new(2, 0, 1);
         let all = [(one, 0), (one, 1), (one, 2), (one, 7), (two, 8), (two, 255)];
         let all = all.map(|(class, index)| Partition { class, index });
         assert_eq!(names(&all), "n=1 r=majority w=1: 0-2, 7; n=2 r=majority w=1: 8, 255");

@@ -219,7 +219,8 @@ impl<T: Copy> ReportView<'_, T> {
             }
         }
         for (node, source) in &self.missing_sources {
-            let (node, source) = (self.view.name_of(*node), self.view.name_of(*source));
+            let node = self.view.name_of(*node);
+            let source = self.view.name_of(*source);
             warnings.push(format!(
                 "{node} has lost data and cannot catch up without {source}, which may have the only copy of acknowledged \
                  writes: requests for the keys of both can fail, and tombstone GC waits; start {source}; if it will not return, run \
@@ -232,7 +233,8 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns a warning if the setting `region` differs from the layout, or if no keyspace can be stored here.
     fn ignored_region(&self) -> Option<String> {
         let intent = self.view.metadata.target()?.intent();
-        let (set, placed) = (self.view.own.region, self.view.metadata.region());
+        let set = self.view.own.region;
+        let placed = self.view.metadata.region();
         if placed.is_empty() && !set.is_empty() {
             Some(format!(
                 "the setting `region` is `{set}`, but this node has joined without one: run `shoal region name {set}`"

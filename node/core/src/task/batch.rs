@@ -38,11 +38,13 @@ impl Batch {
 
     /// Takes the result of the item at `index`. Responds to the client when it was the last one.
     pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, mut result: RequestResult) {
-        let (bytes, max) = (result_bytes(&result), RESPONSES_COUNT * cx.response_bytes_max);
+        let bytes = result_bytes(&result);
+        let max = RESPONSES_COUNT * cx.response_bytes_max;
         // The client must learn the result of a write, also from a full response.
         let is_read = bytes > 0 && !matches!(result, Ok(ClientResponse::Written(_)));
         if is_read && self.bytes > 0 && self.bytes + bytes > max {
-            let (actual, max) = ((self.bytes + bytes) as u64, max as u64);
+            let actual = (self.bytes + bytes) as u64;
+            let max = max as u64;
             let error = RequestError::Limit { limit: "batch_response".into(), actual, max };
             result = Err(self.full.get_or_insert(error).clone());
         } else {

@@ -38,7 +38,8 @@ pub(crate) struct Confirming {
 impl Confirming {
     /// Takes the response of a watch, or of the read of a backup, which `is_pinned`.
     pub(crate) fn new(keyspace: KeyspaceId, is_pinned: bool, response: ClientResponse) -> Self {
-        let (bytes, absent) = (bytes_of(&response), BTreeSet::new());
+        let bytes = bytes_of(&response);
+        let absent = BTreeSet::new();
         Self { response, keyspace, is_pinned, begun_count: 0, reading_count: 0, absent, bytes }
     }
 
@@ -126,7 +127,8 @@ mod tests {
             let page = Page { rows, complete: true, horizon: Day::NONE, ..Page::default() };
             let mut confirming = Confirming::new(KeyspaceId(1), is_pinned, ClientResponse::Page(page));
             confirming.reading_count = 1;
-            let (object, context) = (state(ballot).shown().encode(), EncodedContext(Bytes::new()));
+            let object = state(ballot).shown().encode();
+            let context = EncodedContext(Bytes::new());
             let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
             confirming.record(0, Ok(ClientResponse::Got(got))).is_ok()
         };

@@ -130,7 +130,8 @@ impl NumberedTask {
         if cx.limits.crowds_out(found, cx.client.session) {
             return Ok(None);
         }
-        let (Operate { place, operation, context, w, quorum, .. }, wall) = (&self.operate, cx.cluster.now.wall);
+        let Operate { place, operation, context, w, quorum, .. } = &self.operate;
+        let wall = cx.cluster.now.wall;
         let seen = self.seen(cx)?;
         let numbered = self.numbered(cx, seen.as_ref());
 

@@ -45,7 +45,8 @@ impl ReadThenWrite {
         // Other writes can leave the read to the replica that binds them, but only the coordinator checks rights.
         let lacks_quorum = self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
         if lacks_quorum && write.is_relaxed && is_restricted {
-            (self.get.r, self.write) = (Some(1), Some(write));
+            self.get.r = Some(1);
+            self.write = Some(write);
             return self.read(cx);
         }
 

@@ -181,7 +181,8 @@ impl IntentSettling {
         let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) = (proposal.step(), &proposal.write) else {
             return false;
         };
-        let (own, other) = (write.idempotency_key, by.idempotency_key);
+        let own = write.idempotency_key;
+        let other = by.idempotency_key;
         own != other && (*arrived, own.slot) < (by.arrived, other.slot)
     }
 

@@ -71,7 +71,8 @@ impl MetadataCache {
             + principal.rights.bytes_count()
             + shown.token.as_ref().map_or(0, String::len);
 
-        let (key, mut entries) = (TokenKey::of(shown), self.write());
+        let key = TokenKey::of(shown);
+        let mut entries = self.write();
         if entries.principals_bytes + bytes > PRINCIPALS_BYTES_MAX {
             (entries.principals, entries.principals_bytes) = Default::default();
         }
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn many_tokens_take_bounded_memory() {
-        let (cache, count) = (MetadataCache::default(), PRINCIPALS_BYTES_MAX / TOKEN_BYTES_MAX);
+        let cache = MetadataCache::default();
+        let count = PRINCIPALS_BYTES_MAX / TOKEN_BYTES_MAX;
         for number in 0..count {
             keep(&cache, &format!("{number}{}", "a".repeat(TOKEN_BYTES_MAX)));
         }

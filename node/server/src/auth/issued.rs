@@ -44,7 +44,8 @@ impl<'a> IssuerLookup<'a> {
         issuer: &Issuer,
         now: WallTime,
     ) -> Result<Principal, RequestError> {
-        let (Issuer { url, audience, .. }, refused) = (issuer, |reason| RequestError::Unauthenticated { reason });
+        let Issuer { url, audience, .. } = issuer;
+        let refused = |reason| RequestError::Unauthenticated { reason };
         if !token.claims.is_for(audience) {
             return Err(refused(format!("its `aud` does not name `{audience}`, the audience of the issuer `{name}`")));
         }
@@ -54,7 +55,8 @@ impl<'a> IssuerLookup<'a> {
             match token.verify::<Claims>(key) {
                 Ok(claims) => {
                     let user = Principal::of_claims(self.policy, name, &claims).map_err(refused)?;
-                    let (credential, expires_at) = (Some(key.id(url)), Some(token.claims.expires_at()));
+                    let credential = Some(key.id(url));
+                    let expires_at = Some(token.claims.expires_at());
                     return Ok(Principal { credential, expires_at, ..user });
                 }
                 Err(reason) => failure = Some(reason),

@@ -76,7 +76,8 @@ impl<'a> Jwt<'a> {
     pub(super) fn read(token: &'a str, now: WallTime) -> Result<Self, &'static str> {
         let (message, signature) = token.rsplit_once('.').ok_or(NO_JWT)?;
         let (header, payload) = message.split_once('.').filter(|(_, rest)| !rest.contains('.')).ok_or(NO_JWT)?;
-        let [header, payload] = [header, payload].map(|part| URL_SAFE_NO_PAD.decode(part).unwrap_or_default());
+        let header = URL_SAFE_NO_PAD.decode(header).unwrap_or_default();
+        let payload = URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();
 
         let header: TokenHeader = serde_json::from_slice(&header).map_err(|_| "its header is not JSON with `alg`")?;
         header.check()?;

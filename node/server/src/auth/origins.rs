@@ -35,7 +35,8 @@ impl Origins {
         let Some((scheme, page)) = origin.split_once("://") else { return false };
         // Clients can write or omit the default port of a scheme.
         let implied = if scheme == "https" { ":443" } else { ":80" };
-        let [page, requested] = [page, authority].map(|named| named.strip_suffix(implied).unwrap_or(named));
+        let page = page.strip_suffix(implied).unwrap_or(page);
+        let requested = authority.strip_suffix(implied).unwrap_or(authority);
         page.eq_ignore_ascii_case(requested) && self.is_own_host(host(requested))
     }
 

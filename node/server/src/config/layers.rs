@@ -58,8 +58,10 @@ impl Settings {
     /// `ConfigError::Layer` if a path is not UTF-8.
     pub fn merge(layers: impl IntoIterator<Item = Self>) -> Result<Self, ConfigError> {
         let mut merged = Figment::new();
-        let (mut secret, mut secret_file) = (None, None);
-        let (mut found_alone, mut from_snapshot) = (false, false);
+        let mut secret = None;
+        let mut secret_file = None;
+        let mut found_alone = false;
+        let mut from_snapshot = false;
         for layer in layers {
             let mut values = Value::serialize(&layer).map_err(invalid)?;
             remove_unset(&mut values);
@@ -68,7 +70,8 @@ impl Settings {
             found_alone |= layer.found_alone;
             from_snapshot |= layer.from_snapshot;
             if layer.secret.is_some() || layer.secret_file.is_some() {
-                (secret, secret_file) = (layer.secret, layer.secret_file);
+                secret = layer.secret;
+                secret_file = layer.secret_file;
             }
         }
         let merged = extract(&merged).map_err(|reason| ConfigError::Layer { reason })?;

@@ -269,7 +269,8 @@ mod tests {
         let layers = [lower, upper].map(|limits| Settings { limits, ..Settings::default() });
         let limits = Settings::merge(layers).unwrap().limits.resolve(ServerLimits::default());
         let mut expected = ServerLimits::default();
-        (expected.node.requests_max, expected.node.objects.siblings_max) = (1, 3);
+        expected.node.requests_max = 1;
+        expected.node.objects.siblings_max = 3;
         assert_eq!(limits, expected);
         assert_eq!(LimitSettings::of(&limits).resolve(ServerLimits::default()), limits);
     }

@@ -146,7 +146,8 @@ impl Connections {
     /// Sends another node the response to its request.
     pub(crate) fn respond_to_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
         let Some(requester) = self.links.get(&link) else { return };
-        let (outbox, stream) = (&requester.outbox, response.stream());
+        let outbox = &requester.outbox;
+        let stream = response.stream();
         // `Applied` finds its request settled, and must not pass `Validated`.
         let tenant = outbox.settle(request).filter(|_| !matches!(response, PeerResponse::Validated));
         let may_refuse = stream == LinkStream::Watches || stream == LinkStream::Bulk && response.shown_bytes() > 0;
@@ -179,7 +180,8 @@ impl Connections {
         parent: Option<TraceParent>,
     ) -> Result<(), Refusal> {
         let Some(peer) = self.peers.get(&to) else { return Ok(()) };
-        let (stream, tenant) = (call.stream(), call.tenant);
+        let stream = call.stream();
+        let tenant = call.tenant;
         let watch =
             if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
         if let Some(WatchRequest::Cancel { watch_number, .. }) = watch {
@@ -299,7 +301,8 @@ mod tests {
     #[tokio::test]
     async fn the_reports_for_one_principal_cannot_fill_a_link() {
         let (connections, outbox) = connected();
-        let (keys, through) = (vec![(vec![0; 512].into(), Lsn(1)); 32], Mark { store: Actor(1), lsn: Lsn(1) });
+        let keys = vec![(vec![0; 512].into(), Lsn(1)); 32];
+        let through = Mark { store: Actor(1), lsn: Lsn(1) };
         let report = PeerResponse::Watch(WatchResponse::Changed {
             keys,
             through,
@@ -317,7 +320,8 @@ mod tests {
             response(request, HOG);
         }
         response(2_000, OTHER);
-        let (reports, refusals) = (sent(LinkStream::Watches), sent(LinkStream::Short));
+        let reports = sent(LinkStream::Watches);
+        let refusals = sent(LinkStream::Short);
         assert!((50..80).contains(&reports.len()) && reports.len() + refusals.len() == 2_001);
         assert!(reports[..10].iter().any(|frame| frame.request == RequestId(2_000)));
         assert!(matches!(codec::decode(&refusals[0].body), Ok(PeerResponse::Refused(Refusal::Overloaded { .. }))));
@@ -354,10 +358,12 @@ mod tests {
         let mut watch = |tenant, watch_number| {
             let changes = WatchRequest::Changes { place: place.clone(), after: None, wait_ms: 1, watch_number };
             let cancel = WatchRequest::Cancel { place: place.clone(), watch_number, partition: None };
-            let [request, _] = [(tenant, changes), (tenant, cancel)].map(|(tenant, request)| {
+            let mut send = |request| {
                 let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(request)));
                 connections.call(NODE, RequestId(watch_number), &PeerCall { tenant, ..call }, None)
-            });
+            };
+            let request = send(changes);
+            _ = send(cancel);
             request.is_ok()
         };
 
@@ -374,8 +380,8 @@ mod tests {
 
     #[test]
     fn ended_connections_are_reported_together_and_their_requests_count_until_then() {
-        let (mut connections, budget) =
-            (Connections::new(WorkerId::FIRST), shoal_core::admission::Budget::new(1 << 20));
+        let mut connections = Connections::new(WorkerId::FIRST);
+        let budget = shoal_core::admission::Budget::new(1 << 20);
         for connection in (0..100).map(ConnectionId) {
             let outbox =
                 Outbox::new(LinkLimits::default(), Load::new(LoadLimits::default()).into(), RemoteKind::Client);

@@ -133,7 +133,8 @@ pub(crate) struct LinkResources {
 
 impl LinkResources {
     pub(crate) fn new(limits: &ServerLimits) -> Self {
-        let (load, decoder) = (Arc::new(Load::new(limits.load)), FairSlots::with_spare(1));
+        let load = Arc::new(Load::new(limits.load));
+        let decoder = FairSlots::with_spare(1);
         Self { limits: limits.link, load, request_times: RequestTimes::new(), decoder }
     }
 }
@@ -143,7 +144,8 @@ impl EventSender {
     pub(crate) fn new(worker: WorkerId, shared: LinkResources) -> (Self, mpsc::Receiver<Event>) {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
         let LinkResources { limits, load, request_times, decoder } = shared;
-        let (ids, shares) = (Rc::default(), TimeShares::start());
+        let ids = Rc::default();
+        let shares = TimeShares::start();
         (Self { events, limits, load, request_times, worker, ids, decoder, shares }, receiver)
     }
 

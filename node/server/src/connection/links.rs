@@ -163,7 +163,8 @@ pub(crate) async fn call_peer(
                 Err(LinkEnd::Closed)
             }
             DialPurpose::Link { node, misses_count } if hello.member.node == node => {
-                let ((own_index, count), (index, other_count)) = (own.event_loop, hello.event_loop);
+                let (own_index, count) = own.event_loop;
+                let (index, other_count) = hello.event_loop;
                 if count == other_count && index != own_index && misses_count < MISSES_PER_LOOP_MAX * u32::from(count) {
                     return Err(LinkEnd::OtherLoop);
                 }
@@ -284,7 +285,8 @@ async fn take_peer_call(
 
 async fn take_response(frame: Frame, from: NodeId, sender: &EventSender) -> Result<(), LinkEnd> {
     expect(&frame, FrameKind::Response)?;
-    let (place, request) = (sender.reserve().await?, frame.request);
+    let place = sender.reserve().await?;
+    let request = frame.request;
     match codec::decode(&frame.body) {
         Ok(response) => place.send(Event::Input(Input::PeerResponse { from, request, response })),
         // The request counts as having no response, because it may have taken effect.

@@ -99,7 +99,8 @@ pub(crate) async fn take_large<T>(
             pause = (2 * pause).min(LOOK_AGAIN_AFTER_MAX);
         };
 
-        let (began, mut read) = (Instant::now(), pin!(read));
+        let began = Instant::now();
+        let mut read = pin!(read);
         let due = || began + WHOLE_WITHIN.mul_f64(0.1 + received_bytes.load(Relaxed) as f64 / bytes as f64);
         while Instant::now() < due() {
             if let Ok(whole) = timeout_at(due(), &mut read).await {
@@ -137,7 +138,8 @@ mod tests {
     #[test]
     fn requests_of_other_nodes_share_their_capacity_and_a_single_one_is_always_taken() {
         let load = Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
-        let [hog, other] = [1, 2].map(|id| Some(Tenant::of(id)));
+        let hog = Some(Tenant::of(1));
+        let other = Some(Tenant::of(2));
         assert!(load.admit(hog, 321) && !load.admit(hog, 1));
         assert!(load.admit(other, 10) && !load.admit(other, 1), "a tenant that holds little has the reserve");
         load.settled(hog, 321);
@@ -147,7 +149,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_requests_wait_for_capacity_in_their_own_share_and_must_arrive_in_time() {
         let budget = Budget::new(32 << 20);
-        let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
+        let hog = budget.account("hog");
+        let other = budget.account("other");
         let slow = |account: Account| {
             tokio::spawn(async move {
                 take_large(&account, u32::MAX, &NOTHING, std::future::pending::<()>()).await.map(|_| ())

@@ -221,7 +221,8 @@ impl Outbox {
 
         // Check the limits of this connection.
         let bytes_after = inner.in_flight_bytes + bytes;
-        let (count, count_max) = (inner.in_flight.len(), self.limits.in_flight_count_max);
+        let count = inner.in_flight.len();
+        let count_max = self.limits.in_flight_count_max;
         let has_place = match self.side {
             RemoteKind::Client => count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0),
             // A node sends the requests of many tenants. A request stays open here even if its client has left.
@@ -543,7 +544,8 @@ mod tests {
     fn one_principal_cannot_take_all_places_of_a_link_between_nodes() {
         let limits = LinkLimits { in_flight_count_max: 64, ..LIMITS };
         let node = Outbox::new(limits, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Peer);
-        let [hog, other] = [1, 2].map(|id| Some(Tenant::of(id)));
+        let hog = Some(Tenant::of(1));
+        let other = Some(Tenant::of(2));
         let admitted = (0..1_000).filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
         assert_eq!(admitted.count(), 64 * PEER_PLACES);
         assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);
@@ -617,7 +619,9 @@ mod tests {
             outbox.bill(&budget.account("ada"));
             outbox
         };
-        let (one, other, third) = (client(), client(), client());
+        let one = client();
+        let other = client();
+        let third = client();
         assert_eq!(one.admit(None, RequestId(1), 60), Admission::Admitted);
         assert_eq!(other.admit(None, RequestId(1), 41), Admission::NodeOverloaded);
         let node = Outbox::new(LIMITS, Arc::clone(&load), RemoteKind::Peer);

@@ -239,7 +239,8 @@ async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) 
     let bytes_count = body.len();
     let parse = move || {
         let mut members = operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
-        let (context, terms) = (operation::take::<String>(&mut members, "context")?, Terms::take(&mut members)?);
+        let context = operation::take::<String>(&mut members, "context")?;
+        let terms = Terms::take(&mut members)?;
         Ok::<_, String>((context, terms, members.remove("lifetime"), RequestedChange::read(members)?))
     };
     let (context, terms, lifetime, change) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;

@@ -34,7 +34,8 @@ impl EventTexts {
         events: &[WatchEvent],
         write: impl Fn(&WatchEvent) -> Result<String, E>,
     ) -> Result<String, E> {
-        let (mut all, second) = (String::new(), now.0 / 1_000);
+        let mut all = String::new();
+        let second = now.0 / 1_000;
         for event in events {
             let WatchEvent::Changed(row) = event else {
                 all += &write(event)?;
@@ -80,15 +81,18 @@ mod tests {
 
     #[test]
     fn a_text_serves_only_its_own_row_and_only_for_a_moment() {
-        let (texts, object) = (EventTexts::default(), Bytes::from(vec![1]));
-        let [event, other] = ["a", "b"].map(|key| {
+        let texts = EventTexts::default();
+        let object = Bytes::from(vec![1]);
+        let changed = |key: &'static str| {
             [WatchEvent::Changed(Row {
                 collection: "c".into(),
                 key: key.into(),
                 object: object.clone(),
                 context: None,
             })]
-        });
+        };
+        let event = changed("a");
+        let other = changed("b");
         texts.find_or_write(WallTime(0), &event, |_| Ok::<_, ()>("text".into())).unwrap();
         assert_eq!(texts.find(WallTime(1), &event).as_deref(), Some("text"));
         assert_eq!([texts.find(WallTime(1), &other), texts.find(WallTime(1_000), &event)], [None, None]);

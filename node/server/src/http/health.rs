@@ -44,7 +44,8 @@ pub(super) fn check_peers(status: &Status) -> Result<(), String> {
     let own = status.members.iter().map(|member| &member.endpoint).find(|endpoint| endpoint.node == status.node);
     let neighbors = status.members.iter().filter(|member| own.is_none_or(|own| own.region == member.endpoint.region));
     let holders = neighbors.filter(|member| member.in_layout);
-    let (count, reached_count) = (holders.clone().count(), holders.filter(|member| member.is_reachable()).count());
+    let count = holders.clone().count();
+    let reached_count = holders.filter(|member| member.is_reachable()).count();
     if 2 * reached_count >= count {
         Ok(())
     } else {

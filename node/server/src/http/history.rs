@@ -61,7 +61,9 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 
 /// Takes samples until the node ends, and logs the changes of its warnings.
 pub(super) async fn record(site: Arc<Site>, data_dir: PathBuf) {
-    let (mut reads, mut writes, mut since) = (Times::default(), Times::default(), Instant::now());
+    let mut reads = Times::default();
+    let mut writes = Times::default();
+    let mut since = Instant::now();
     let mut warnings = WarningLog::default();
     loop {
         sleep(SAMPLE_EVERY).await;
@@ -84,7 +86,8 @@ pub(super) async fn record(site: Arc<Site>, data_dir: PathBuf) {
             disk_used_bytes,
             disk_free_bytes,
         });
-        (reads, writes) = (now.reads, now.writes);
+        reads = now.reads;
+        writes = now.writes;
     }
 }
 
@@ -98,10 +101,12 @@ impl Traffic {
     fn of(buckets: &[(Option<Duration>, u64)], elapsed: Duration) -> Self {
         let count: u64 = buckets.iter().map(|(_, count)| count).sum();
         let within_ms = |percent: u64| {
-            let (mut so_far, mut last) = (0, None);
+            let mut so_far = 0;
+            let mut last = None;
             for (bound, added) in buckets {
                 if so_far * 100 < count * percent {
-                    (so_far, last) = (so_far + added, bound.or(last));
+                    so_far = so_far + added;
+                    last = bound.or(last);
                 }
             }
             last.map(|bound: Duration| bound.as_micros() as f64 / 1_000.0)

@@ -97,7 +97,8 @@ impl Messages {
         if self.ping == PingStage::Buffered {
             ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
             // The client has a whole beat for its response, however long the ping has waited.
-            (self.ping, self.is_beat_due) = (PingStage::Sent, false);
+            self.ping = PingStage::Sent;
+            self.is_beat_due = false;
             self.beat.reset();
         }
         Poll::Ready(Ok(()))

@@ -46,7 +46,8 @@ impl Middleware {
         }
         let (mut request, body) = upload::receive(request).into_parts();
         let id = self.ids.of(&request.headers);
-        let (method, origin) = (request.method.clone(), request.headers.get(ORIGIN).cloned());
+        let method = request.method.clone();
+        let origin = request.headers.get(ORIGIN).cloned();
         // Before a page can write, the browser asks for permission with an `OPTIONS` request.
         let is_preflight = method == Method::OPTIONS && origin.is_some();
         let lame_duck = &self.site.web.lame_duck;

@@ -147,7 +147,8 @@ fn shortened(text: String) -> String {
     if text.len() <= DETAIL_BYTES_MAX {
         return text;
     }
-    let (head, tail) = (DETAIL_BYTES_MAX / 2, text.len() - DETAIL_BYTES_MAX / 2);
+    let head = DETAIL_BYTES_MAX / 2;
+    let tail = text.len() - DETAIL_BYTES_MAX / 2;
     format!("{} ... {}", &text[..text.floor_char_boundary(head)], &text[text.ceil_char_boundary(tail)..])
 }
 

@@ -186,7 +186,8 @@ mod tests {
         let (near, far) = duplex(16 << 10);
         let (server, client) =
             tokio::join!(secure.0.accept(near), tls.connect(ServerName::try_from("127.0.0.1").unwrap(), far));
-        let (mut server, mut client) = (FlushedFirst(server.unwrap()), client.unwrap());
+        let mut server = FlushedFirst(server.unwrap());
+        let mut client = client.unwrap();
         while server.write(&[0; 1_000]).now_or_never().is_some() {}
         let queued_bytes = |server: &mut FlushedFirst<TlsStream<_>>| {
             server.0.get_mut().1.process_new_packets().unwrap().tls_bytes_to_write()

@@ -93,7 +93,9 @@ async fn a_client_does_not_wait_for_each_connection_of_a_crowd_with_pipelined_re
 async fn a_client_does_not_wait_for_the_empty_fragments_of_a_crowd_of_websockets() {
     let test = async {
         let (client, crowd) = client_and_crowd(UPGRADE).await;
-        let [first, next, ping] = [0x02, 0x00, 0x89].map(|kind| [kind, 0x80, 0, 0, 0, 0]);
+        let first = [0x02, 0x80, 0, 0, 0, 0];
+        let next = [0x00, 0x80, 0, 0, 0, 0];
+        let ping = [0x89, 0x80, 0, 0, 0, 0];
         let frames = [&first[..], &next.repeat(8_000), &ping].concat();
         for mut socket in crowd.iter() {
             _ = socket.write(&frames).unwrap();

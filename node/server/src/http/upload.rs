@@ -69,7 +69,8 @@ pub(super) async fn collect_large(
         return take_large(account, u32::try_from(bytes).unwrap_or(u32::MAX), &received, whole).await;
     }
 
-    let (mut reservation, mut has_capacity) = (account.reservation(), true);
+    let mut reservation = account.reservation();
+    let mut has_capacity = true;
     let whole = collect(body, bytes_max, |bytes| {
         // The buffer grows by doubling.
         has_capacity = reservation.grow_to(2 * bytes);

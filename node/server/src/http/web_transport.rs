@@ -75,7 +75,8 @@ impl Session {
     }
 
     async fn serve(mut self, connection: &Connection, windows: &Windows<'_>, sender: &EventSender) -> LinkEnd {
-        let (send, receive) = (windows.meter(self.stream.0), windows.meter(self.stream.1));
+        let send = windows.meter(self.stream.0);
+        let receive = windows.meter(self.stream.1);
         let client = async { Err::<Infallible, _>(serve_client(receive, send, true, windows.permit(), sender).await) };
         let page = async {
             let Err(_) =
@@ -173,7 +174,8 @@ async fn send_capsule(response: &mut SendStream, capsule: &Capsule) -> io::Resul
 /// Waits until the page has ended its session.
 async fn until_ended(request: impl AsyncRead + Unpin) -> Result<Infallible, LinkEnd> {
     // The code and reason of the page are ignored.
-    let (mut request, mut ignored) = (Stepped(request), [0; 256]);
+    let mut request = Stepped(request);
+    let mut ignored = [0; 256];
     while request.read(&mut ignored).await? > 0 {}
     Err(LinkEnd::Closed)
 }

@@ -41,7 +41,8 @@ impl DocumentRow {
 
     /// Creates a row with its lifetime from an encoded object.
     pub fn of_skim(collection: &Bytes, key: &Bytes, skim: Skim<'_>, context: Option<String>) -> Self {
-        let (row, lifetime) = (Self::of_document(collection, key, Document::of_skim(&skim), context), skim.lifetime);
+        let row = Self::of_document(collection, key, Document::of_skim(&skim), context);
+        let lifetime = skim.lifetime;
         if skim.has_expiry() { row.expiring(&skim.into_view(), lifetime) } else { row }
     }
 

@@ -144,7 +144,8 @@ impl Permits {
     fn change(&mut self, holder: &ClientKey, change: impl FnOnce(&mut BTreeSet<u64>)) {
         let mut numbers = self.held.remove(holder).unwrap_or_default();
         let rank = |numbers: &BTreeSet<u64>| Some((numbers.len(), Reverse(*numbers.first()?)));
-        let (before, rank_before) = (numbers.len(), rank(&numbers));
+        let before = numbers.len();
+        let rank_before = rank(&numbers);
         change(&mut numbers);
 
         let Holders { ranks, permits_count } = match holder {

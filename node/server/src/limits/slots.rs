@@ -160,8 +160,11 @@ mod tests {
         for name in ["a", "z"] {
             let slots = FairSlots::new(2);
             let take = |name| Box::pin(slots.take(client(name)));
-            let [first, second] = [take("hog"), take("hog")].map(|slot| slot.now_or_never().unwrap());
-            let [mut third, mut fourth, mut little] = ["hog", "hog", name].map(take);
+            let first = take("hog").now_or_never().unwrap();
+            let second = take("hog").now_or_never().unwrap();
+            let mut third = take("hog");
+            let mut fourth = take("hog");
+            let mut little = take(name);
             assert!([&mut third, &mut fourth, &mut little].into_iter().all(|slot| slot.now_or_never().is_none()));
             drop(first);
             let little = little.now_or_never().expect("this client is next");
@@ -178,7 +181,8 @@ mod tests {
     fn the_spare_slot_is_only_for_a_client_that_has_none() {
         let slots = FairSlots::with_spare(2);
         let take = |name| Box::pin(slots.take(client(name)));
-        let [first, _second] = [take("hog"), take("hog")].map(|slot| slot.now_or_never().unwrap());
+        let first = take("hog").now_or_never().unwrap();
+        let _second = take("hog").now_or_never().unwrap();
         let mut third = take("hog");
         assert!((&mut third).now_or_never().is_none());
 
@@ -215,7 +219,9 @@ mod tests {
         let slots = FairSlots::new(1);
         let take = |name| Box::pin(slots.take(client(name)));
         let only = take("a").now_or_never().unwrap();
-        let [mut gone, mut late, mut last] = ["b", "c", "d"].map(take);
+        let mut gone = take("b");
+        let mut late = take("c");
+        let mut last = take("d");
         assert!([&mut gone, &mut late, &mut last].into_iter().all(|slot| slot.now_or_never().is_none()));
         drop(gone);
         drop(only);

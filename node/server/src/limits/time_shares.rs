@@ -109,7 +109,8 @@ impl TimeShares {
             let is_called = call.take_if(|call| call.poll_unpin(cx).is_ready()).is_some();
             let (payer, tenant) = payer().split();
             if payer != share.payer {
-                (share, call) = (self.share(payer), None);
+                share = self.share(payer);
+                call = None;
             }
 
             // The first task of a queue always gets on, even if other tasks of its payer have run before it.
@@ -426,10 +427,12 @@ mod tests {
     async fn busy_credentials_get_time_by_weight() {
         let both = async {
             let shares = TimeShares::start();
-            let [light, heavy] = [100, 300].map(|weight| {
+            let flood_with = |weight: u16| {
                 let payer = Payer::Client(ClientKey::Tenant(Tenant { weight, ..Tenant::of(weight.into()) }));
                 flood(&shares, std::iter::repeat_n(payer, 20))
-            });
+            };
+            let light = flood_with(100);
+            let heavy = flood_with(300);
             while heavy.get() < 15_000 {
                 yield_now().await;
             }

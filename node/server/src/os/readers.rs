@@ -155,7 +155,8 @@ impl ReaderPool {
                 drop(fetch);
                 state = self.state();
             } else {
-                let (this, is_last) = (thread::current(), state.threads_count == 1);
+                let this = thread::current();
+                let is_last = state.threads_count == 1;
                 state.idle.push(this.clone());
                 drop(state);
                 if is_last {

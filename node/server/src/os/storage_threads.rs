@@ -149,7 +149,8 @@ impl StorageThreads {
         });
 
         shared.open_pools(reads);
-        let (for_wal, for_rows) = (Arc::clone(&shared), shared);
+        let for_wal = Arc::clone(&shared);
+        let for_rows = shared;
         let name = |io_thread: &str| format!("shoal-{io_thread}-{}", options.place.cell.0);
         let threads =
             vec![spawn(name("wal"), move || for_wal.run_wal()), spawn(name("rows"), move || for_rows.run_rows())];
@@ -297,7 +298,8 @@ impl<D: Disk> ThreadState<D> {
         let mut rows = locked(&self.rows);
         self.inboxes.reads.close();
         self.inboxes.background.close();
-        (*wal, *rows) = (None, None);
+        *wal = None;
+        *rows = None;
 
         let mut wait = REOPEN_WAIT_MIN;
         loop {
@@ -308,7 +310,8 @@ impl<D: Disk> ThreadState<D> {
                     *locked(&self.doubt) = self.options.doubt;
                     let (wal_thread, rows_thread, read_thread) = io_threads(engine, &self.inboxes);
                     self.open_pools(read_thread);
-                    (*wal, *rows) = (Some(wal_thread), Some(rows_thread));
+                    *wal = Some(wal_thread);
+                    *rows = Some(rows_thread);
                     return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
                 Err(error) => {

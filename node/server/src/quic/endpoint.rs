@@ -264,12 +264,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_closed_connection_is_freed_before_its_timeouts_have_passed() {
-        let (secret, node, loopback) = (ClusterSecret::new([1; 32]), NodeId(1), "127.0.0.1:0".parse().unwrap());
+        let secret = ClusterSecret::new([1; 32]);
+        let node = NodeId(1);
+        let loopback = "127.0.0.1:0".parse().unwrap();
         let secrets = ClusterSecrets::one(secret.clone());
         let web = Arc::new(WebCertificates::new(secrets.clone(), provider()));
         let sides = sides(&NodeTls::new(&NodeIdentity { node, secrets, files: None }, web).unwrap(), WINDOW_BYTES_MIN);
-        let [server, client] =
-            [0, 1].map(|number| open(bind(loopback, false).unwrap(), Some(&sides), &secret, node, number).unwrap());
+        let open_endpoint = |number| open(bind(loopback, false).unwrap(), Some(&sides), &secret, node, number).unwrap();
+        let server = open_endpoint(0);
+        let client = open_endpoint(1);
 
         let dialing = client.connect_with(sides.dialer.peer, server.local_addr().unwrap(), NODE_SERVER_NAME).unwrap();
         let (connecting, task) = ConnectionTask::accept(server.accept().await.unwrap()).unwrap();
@@ -283,7 +286,9 @@ mod tests {
 
     #[tokio::test]
     async fn no_loop_resets_the_connections_of_another_one() {
-        let (secret, node, loopback) = (ClusterSecret::new([1; 32]), NodeId(1), "127.0.0.1:0".parse().unwrap());
+        let secret = ClusterSecret::new([1; 32]);
+        let node = NodeId(1);
+        let loopback = "127.0.0.1:0".parse().unwrap();
         let outsider = tokio::net::UdpSocket::bind(loopback).await.unwrap();
         let mut tokens = Vec::new();
         for number in [0, 2, 2] {

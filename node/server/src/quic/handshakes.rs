@@ -52,7 +52,8 @@ mod tests {
     #[test]
     fn a_flood_of_handshakes_delays_another_address_by_one_of_them() {
         let queue = HandshakeQueue::new();
-        let [hog, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
+        let hog = IpAddr::from([10, 0, 0, 1]);
+        let other = IpAddr::from([10, 0, 0, 2]);
         let running = queue.enter(hog).unwrap().now_or_never().unwrap();
         let mut flood: Vec<_> = std::iter::from_fn(|| queue.enter(hog).map(Box::pin)).collect();
         assert!(flood.iter_mut().all(|slot| slot.now_or_never().is_none()));

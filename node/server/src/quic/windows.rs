@@ -174,13 +174,17 @@ mod tests {
 
     /// Returns how many writes fit into the send window if none is acknowledged, and their bytes.
     fn unacknowledged(lengths: impl Iterator<Item = usize>) -> (usize, usize) {
-        let (mut recent, mut count, mut bytes) = (RecentWrites::FIRST, 0, 0);
+        let mut recent = RecentWrites::FIRST;
+        let mut count = 0;
+        let mut bytes = 0;
         for length in lengths {
             let written = length.min((recent.window(WINDOW_BYTES_MAX) as usize).saturating_sub(bytes));
             if written == 0 {
                 break;
             }
-            (recent, count, bytes) = (recent.with(written), count + 1, bytes + written);
+            recent = recent.with(written);
+            count = count + 1;
+            bytes = bytes + written;
         }
         (count, bytes)
     }

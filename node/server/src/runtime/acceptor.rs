@@ -81,7 +81,8 @@ impl Acceptor {
 
 /// Accepts connections until the endpoint closes.
 async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
-    let (acceptor, queue) = (Rc::new(acceptor), HandshakeQueue::new());
+    let acceptor = Rc::new(acceptor);
+    let queue = HandshakeQueue::new();
     while let Some(incoming) = endpoint.accept().await {
         step().await;
         let Some(incoming) = endpoint::screen(&endpoint, incoming, queue.is_long()) else { continue };
@@ -110,7 +111,8 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
     let Some((accepted, mut task)) = slot.run_here(|| ConnectionTask::accept(incoming)).await else { return };
     {
         let served = pin!(serve(accepted, from, &acceptor, &permit));
-        let (lost, panicked) = (pin!(permit.lost()), pin!(task.panicked()));
+        let lost = pin!(permit.lost());
+        let panicked = pin!(task.panicked());
         select(select(panicked, pin!(acceptor.sender.shares.charge(|| permit.payer(), served))), lost).await;
     }
 
@@ -159,7 +161,8 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
         // The send fails only if the node is stopping, which needs no handling.
         return drop(sender.send(Event::GossipOpened(Box::new(incoming))).await);
     }
-    let (send, receive) = (contain(send), contain(receive));
+    let send = contain(send);
+    let receive = contain(receive);
     let conversation = pin!(async {
         if alpn == ALPN_PEER {
             serve_peer(connection, receive, send, sender).await

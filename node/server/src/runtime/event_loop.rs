@@ -334,7 +334,8 @@ impl EventLoop<'_> {
             status.ready = Err(STOPPING.to_owned());
         }
         if self.stage != StopStage::Serving {
-            (status.serving, status.serves_relaxed) = (Err(STOPPING.to_owned()), false);
+            status.serving = Err(STOPPING.to_owned());
+            status.serves_relaxed = false;
         }
         status
     }

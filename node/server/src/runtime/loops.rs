@@ -165,7 +165,8 @@ impl LoopParts {
 
     fn start(self, common: &Common) -> EventLoop<'_> {
         let Self { id, network, storage, mailbox, metrics, audit, cpu, mut entropy, controls, book } = self;
-        let (Common { config, .. }, (node, _)) = (common, common.own);
+        let Common { config, .. } = common;
+        let (node, _) = common.own;
         let (sender, events) = EventSender::new(id, common.resources.clone());
         common.http.serve(network.listener, sender.clone());
         let acceptor = Acceptor { web: common.web.clone(), sender: sender.clone(), limits: common.acceptor.clone() };

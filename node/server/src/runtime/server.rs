@@ -121,7 +121,8 @@ impl Server {
         let thread = std::thread::Builder::new()
             .name(format!("shoal {}", config.name))
             .spawn(move || {
-                let (data_dir, reserve_bytes) = (config.data_dir.clone(), config.limits.disk.reserve_bytes as u64);
+                let data_dir = config.data_dir.clone();
+                let reserve_bytes = config.limits.disk.reserve_bytes as u64;
                 if let Some(how) = loops::run(config, sockets, controls, started) {
                     // After a drop, no receiver waits for this message.
                     let _ = end.send(conclude(how, &data_dir, reserve_bytes));

@@ -126,7 +126,8 @@ impl SharedNode {
 
 impl Desk {
     fn load(&self) -> WorkerLoad {
-        let [requests_count, waiting_count] = [&self.requests_count, &self.waiting_count].map(|n| n.load(Relaxed));
+        let requests_count = self.requests_count.load(Relaxed);
+        let waiting_count = self.waiting_count.load(Relaxed);
         WorkerLoad { requests_count, waiting_count }
     }
 
@@ -344,7 +345,8 @@ impl<'n> NodeAccess<'n> {
             }
             TakenPart::Whole(mut node, deadlines) => {
                 self.modules_due = node.modules_deadline();
-                let (now, mut published) = (self.now.instant, locked(&self.shared.status));
+                let now = self.now.instant;
+                let mut published = locked(&self.shared.status);
                 published.latest = std::mem::take(&mut published.was_read).then(|| (now, node.status(now)));
                 for (worker, before) in node.lend_workers().into_iter().zip(deadlines) {
                     self.put(worker, before);

@@ -150,7 +150,9 @@ mod tests {
     fn requests_are_counted_by_operation_and_outcome_once_they_complete() {
         let times = RequestTimes::new();
         let mut meter = Meter::new(times.clone());
-        let [responded, failed, left] = [(1, 1), (1, 2), (2, 1)].map(|(c, r)| (ConnectionId(c), RequestId(r)));
+        let responded = (ConnectionId(1), RequestId(1));
+        let failed = (ConnectionId(1), RequestId(2));
+        let left = (ConnectionId(2), RequestId(1));
         for of in [responded, failed, left] {
             meter.began(of, &ClientRequest::Keyspace(KeyspaceRequest::List), None, Instant(0));
         }

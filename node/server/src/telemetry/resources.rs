@@ -51,8 +51,8 @@ impl Collector for ResourceCollector {
             }
         }
 
-        let (name, help) =
-            ("certificate_expiry_timestamp_seconds", "When a certificate in use, or its issuer, expires");
+        let name = "certificate_expiry_timestamp_seconds";
+        let help = "When a certificate in use, or its issuer, expires";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (certificate, expiry) in self.certificates.expiries() {
             metric.encode_family(&[("certificate", certificate)])?.encode_gauge(&expiry)?;

@@ -95,7 +95,9 @@ impl Tracer {
     pub(crate) fn start(config: &TraceConfig, node: NodeId, name: &str, now: Now, ids: ChaCha8Rng) -> Self {
         let start = |collector| {
             let (finished, export) = export::start(collector, name, now);
-            let (requests, outgoing, incoming) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+            let requests = BTreeMap::new();
+            let outgoing = BTreeMap::new();
+            let incoming = BTreeMap::new();
             let one_in = config.one_in;
             Recorder { node, one_in, passed_over: one_in, ids, requests, outgoing, incoming, finished, export }
         };

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_chain_expires_with_its_earliest_certificate_until_it_is_replaced() {
-        let (current, key) = (CurrentCertificates::default(), KeyPair::generate().unwrap());
+        let current = CurrentCertificates::default();
+        let key = KeyPair::generate().unwrap();
         let until = |year| {
             let mut params = CertificateParams::default();
             params.not_after = date_time_ymd(year, 1, 1);

@@ -130,7 +130,9 @@ mod tests {
         trusted: &str,
     ) -> Result<CertificateBundle, String> {
         let directory = tempfile::tempdir().unwrap();
-        let [certificate, key, ca] = ["cert.pem", "key.pem", "ca.pem"].map(|name| directory.path().join(name));
+        let certificate = directory.path().join("cert.pem");
+        let key = directory.path().join("key.pem");
+        let ca = directory.path().join("ca.pem");
         let pair = KeyPair::generate().unwrap();
         std::fs::write(&certificate, params.signed_by(&pair, by).unwrap().pem()).unwrap();
         std::fs::write(&key, pair.serialize_pem()).unwrap();
@@ -140,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_certificate_for_one_node_and_one_for_all_nodes_are_accepted() {
-        let (old, new) = (ca(), ca());
+        let old = ca();
+        let new = ca();
         let both = format!("{}{}", new.pem(), old.pem());
         for names in [&NAMES[..], &[NODE_SERVER_NAME, "*.node.shoal.internal"]] {
             let bundle = read(&params(names), &old, &both).unwrap();
@@ -152,9 +155,11 @@ mod tests {
 
     #[test]
     fn a_certificate_that_other_nodes_would_refuse_is_refused_with_the_reason() {
-        let (own, other) = (ca(), ca());
+        let own = ca();
+        let other = ca();
         let mut ended = params(&NAMES);
-        (ended.not_before, ended.not_after) = (date_time_ymd(2001, 1, 1), date_time_ymd(2002, 1, 1));
+        ended.not_before = date_time_ymd(2001, 1, 1);
+        ended.not_after = date_time_ymd(2002, 1, 1);
         let mut for_servers = params(&NAMES);
         for_servers.extended_key_usages.truncate(1);
         for (params, trusted, said) in [

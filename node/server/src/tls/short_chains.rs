@@ -33,7 +33,8 @@ impl ShortChains {
     /// # Errors
     /// Two of the others have the same subject. Each such pair multiplies the paths.
     fn intermediates<'a>(&self, issuers: &[CertificateDer<'a>]) -> Result<Vec<CertificateDer<'a>>, Error> {
-        let (mut intermediates, mut subjects) = (Vec::new(), BTreeSet::new());
+        let mut intermediates = Vec::new();
+        let mut subjects = BTreeSet::new();
         for issuer in issuers {
             let mut parsed = RootCertStore::empty();
             parsed.add(issuer.clone())?;

@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn all_nodes_show_the_same_certificate_and_list_its_hash_for_days_before_and_after() {
-        let (one, other) = (certificates(&"01".repeat(32)), certificates(&"01".repeat(32)));
+        let one = certificates(&"01".repeat(32));
+        let other = certificates(&"01".repeat(32));
         let mut shown = std::collections::BTreeSet::new();
         for day in 20_000..20_060 {
             let now = WallTime(day * DAY_MS);

@@ -90,8 +90,12 @@ impl Chain {
 
 impl KeyspaceContent {
     fn new(saved: &Saved) -> Self {
-        let (name, id, open) = (saved.name.clone(), saved.id.clone(), (0..saved.partitions.len()).collect());
-        let (settings, indexes, quotas) = (saved.settings.clone(), saved.indexes.clone(), saved.quotas.clone());
+        let name = saved.name.clone();
+        let id = saved.id.clone();
+        let open = (0..saved.partitions.len()).collect();
+        let settings = saved.settings.clone();
+        let indexes = saved.indexes.clone();
+        let quotas = saved.quotas.clone();
         Self { name, settings, indexes, quotas, bases: Vec::new(), changes: Vec::new(), bytes: 0, records: 0, id, open }
     }
 

@@ -89,7 +89,8 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let backup = BackupSummary::of(&created?);
     print(slice::from_ref(&backup), out)?;
     for saved in backup.keyspaces.iter().filter(|saved| backup.parent.is_some() && saved.whole_partitions > 0) {
-        let (partitions, keyspace) = (plural(saved.whole_partitions, "partition"), &saved.keyspace);
+        let partitions = plural(saved.whole_partitions, "partition");
+        let keyspace = &saved.keyspace;
         note(format_args!("note: saved {partitions} of `{keyspace}` whole; {WHY_WHOLE}"));
     }
     check_nothing_left_out(&backup.left_out)?;
@@ -111,7 +112,9 @@ impl Args {
         repository: &Repository,
         lock: &RepositoryLock,
     ) -> Result<Manifest, Failure> {
-        let (began_at, status, chosen) = (client.time(), client.status().await?, self.chosen(client).await?);
+        let began_at = client.time();
+        let status = client.status().await?;
+        let chosen = self.chosen(client).await?;
         let mut manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
         check_selection(client, repository, &chosen).await?;
         manifest.allows_partial_transactions = self.allow_partial_transactions;
@@ -161,8 +164,8 @@ impl RunningBackup<'_> {
     /// Brings partitions of a keyspace up to date, `jobs` at a time.
     async fn save(&self, info: &KeyspaceInfo, partitions: &[u16], jobs: usize) -> Result<(), Failure> {
         let Self { args, writer, absences, .. } = self;
-        let (r, frame_bytes) =
-            (args.r.filter(|_| !info.spec.kind.has_votes()), FRAME_BYTES.min(args.part_bytes as usize));
+        let r = args.r.filter(|_| !info.spec.kind.has_votes());
+        let frame_bytes = FRAME_BYTES.min(args.part_bytes as usize);
         self.in_keyspace(info, async |keyspace| {
             let bar = progress::bytes(None).with_message(format!("of {}", info.name));
             let limits = ReadLimits::new(args.jobs.into());

@@ -291,7 +291,8 @@ fn saved_settings<'de, D: Deserializer<'de>>(from: D) -> Result<KeyspaceSettings
 
 fn date_of(now: WallTime) -> String {
     let at = OffsetDateTime::from_unix_timestamp((now.0 / 1_000).cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.to_hms());
+    let (year, month, day) = at.to_calendar_date();
+    let (hour, minute, second) = at.to_hms();
     format!("{year}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))
 }
 

@@ -34,7 +34,8 @@ pub(super) struct MergedRecords {
 impl MergedRecords {
     /// Starts the merge. Its temporary files go into the directory `scratch`, and vanish with this process.
     pub(super) fn start(repository: &Repository, content: &KeyspaceContent, scratch: PathBuf) -> Self {
-        let (bases, changes) = (content.bases.clone(), content.changes.clone());
+        let bases = content.bases.clone();
+        let changes = content.changes.clone();
         let all_bytes = bases.iter().chain(&changes).map(stored_bytes).sum();
         let merger = Merger { repository: repository.clone(), scratch, all_bytes };
         let (sender, batches) = mpsc::channel(1);
@@ -111,9 +112,11 @@ fn merge(mut runs: Vec<OpenRun>, mut emit: impl FnMut(&[u8]) -> io::Result<()>) 
         heads.extend(run.next_name()?.map(|name| Reverse((name, index))));
     }
 
-    let (mut lines, mut newest) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut newest = None;
     while let Some(Reverse((name, index))) = heads.pop() {
-        let (run, kept_bytes) = (&mut runs[index], lines.len());
+        let run = &mut runs[index];
+        let kept_bytes = lines.len();
         run.read_line(&mut lines)?;
         if *newest.get_or_insert(index) != index {
             lines.truncate(kept_bytes);

@@ -106,8 +106,11 @@ impl PartitionBackup<'_, '_> {
 
     /// Saves the rows after `cursor`.
     async fn scan(&mut self, mut cursor: Option<Cursor>) -> Result<(), Failure> {
-        let (mut scan, mut retries) = (self.scan_from(cursor.clone()), Retries::default());
-        let (mut compared_at, mut pages_count, mut rows_count) = (self.position.clone(), 0_u64, 0);
+        let mut scan = self.scan_from(cursor.clone());
+        let mut retries = Retries::default();
+        let mut compared_at = self.position.clone();
+        let mut pages_count = 0_u64;
+        let mut rows_count = 0;
         loop {
             let page = match scan.page().await {
                 Ok(page) => page,
@@ -117,8 +120,10 @@ impl PartitionBackup<'_, '_> {
                     continue;
                 }
             };
-            (cursor, retries) = (page.cursor, Retries::default());
-            (pages_count, rows_count) = (pages_count + 1, rows_count + page.rows.len() as u64);
+            cursor = page.cursor;
+            retries = Retries::default();
+            pages_count = pages_count + 1;
+            rows_count = rows_count + page.rows.len() as u64;
             self.progress.left_out.extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));
             for row in scan.saved(page.rows) {
                 self.add(lines_of(row?)?);
@@ -220,12 +225,14 @@ impl PartitionBackup<'_, '_> {
         let shared = self.shared;
         let _permits = shared.limits.keys.acquire_many(u32::try_from(keys.len()).unwrap_or(1)).await;
         let mut rows = vec![None; keys.len()];
-        let (mut unread, mut retries) = (Vec::from_iter(0..keys.len()), Retries::default());
+        let mut unread = Vec::from_iter(0..keys.len());
+        let mut retries = Retries::default();
         while !unread.is_empty() {
             let get = |at: usize| self.reader.get(&self.position, keys[at].0.clone(), keys[at].1.clone());
             // Lines take less memory than decoded rows.
             let read = |at: &usize| get(*at).map_ok(|row| row.filter(is_saved).map(lines_of));
-            let (results, mut failure) = (join_all(unread.iter().map(read)).await, None);
+            let results = join_all(unread.iter().map(read)).await;
+            let mut failure = None;
             for (at, result) in take(&mut unread).into_iter().zip(results) {
                 match result {
                     Ok(lines) => (rows[at], retries) = (lines.transpose()?, Retries::default()),
@@ -266,7 +273,8 @@ impl PartitionBackup<'_, '_> {
     }
 
     fn begin(&mut self, run: RunKind) {
-        (self.lines, self.progress) = (Vec::new(), PartitionProgress { run, ..PartitionProgress::default() });
+        self.lines = Vec::new();
+        self.progress = PartitionProgress { run, ..PartitionProgress::default() };
     }
 
     fn add(&mut self, lines: Vec<String>) {
@@ -283,7 +291,8 @@ impl PartitionBackup<'_, '_> {
 
     /// Passes the lines so far to the writer. An interrupted backup will continue at `position`.
     async fn flush(&mut self, position: String) -> Result<(), Failure> {
-        let (lines, mut progress) = (take(&mut self.lines), PartitionProgress { position, ..take(&mut self.progress) });
+        let lines = take(&mut self.lines);
+        let mut progress = PartitionProgress { position, ..take(&mut self.progress) };
         progress.counts.bytes = lines.len() as u64;
         if !lines.is_empty() {
             progress.frame = in_thread(move || compress(&lines)).await?;

@@ -317,8 +317,8 @@ fn open_bucket(bucket: &str, filter: ListingFilter) -> object_store::Result<Amaz
     }
 
     // Plain HTTP also works on a machine without CA certificates.
-    let (builder, no_certificates) =
-        (builder.with_allow_http(true), AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates));
+    let builder = builder.with_allow_http(true);
+    let no_certificates = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
     builder.clone().build().or_else(|_| builder.with_config(no_certificates, "true").build())
 }
 

@@ -98,7 +98,8 @@ struct Restore<'a> {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let (repository, client) = (args.choice.location.open().await?, connect.open().await?);
+    let repository = args.choice.location.open().await?;
+    let client = connect.open().await?;
     let id = args.choose(connect, &client, &repository).await?;
     let chain = Chain::read(&repository, &id, &args.keyspaces).await.map_err(hint_at_intact)?;
     if args.into.is_some() && chain.keyspaces.len() != 1 {
@@ -290,7 +291,8 @@ impl Restore<'_> {
             batches_count += 1;
             if batches_count > finished.count {
                 let mut import = self.import(&keyspace, &finished.ledger())?;
-                (import.source, import.lines_before) = (format!("{}, ", saved.name), finished.lines.lines);
+                import.source = format!("{}, ", saved.name);
+                import.lines_before = finished.lines.lines;
                 finished.add(import.run(&batch[..]).await?)?;
             }
             bar.inc(batch.len() as u64);
@@ -316,7 +318,8 @@ impl Restore<'_> {
         }
 
         let mut records = MergedRecords::start(&self.repository, saved, scratch.path().to_owned());
-        let (mut count, mut differing) = (0, 0);
+        let mut count = 0;
+        let mut differing = 0;
         while let Some(batch) = records.next().await? {
             count += batch.split_inclusive(|byte| *byte == b'\n').count();
             if let Some(import) = &import {

@@ -111,7 +111,8 @@ fn progress(run: RunKind, lines: &str) -> PartitionProgress {
 
 /// Returns the lines of a key. The names are text that needs escapes, or no text.
 fn lines_of(key: u32, view: &View) -> String {
-    let (collection, key) = (Bytes::from(vec![1; key as usize / 30 * 512]), Bytes::from(vec![b'"', key as u8 * 6]));
+    let collection = Bytes::from(vec![1; key as usize / 30 * 512]);
+    let key = Bytes::from(vec![b'"', key as u8 * 6]);
     let lines = if *view == View::Absent {
         vec![record::deleted(&collection, &key).unwrap()]
     } else {
@@ -126,8 +127,10 @@ fn flags(keys: &[u32]) -> String {
 
 #[tokio::test]
 async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
-    let (rig, mut rng) = (Rig::new().await, ChaCha8Rng::seed_from_u64(1));
-    let (mut present, mut states) = (BTreeMap::new(), Vec::new());
+    let rig = Rig::new().await;
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut present = BTreeMap::new();
+    let mut states = Vec::new();
     for number in 0..12 {
         let mut writer = rig.begin(30_000).await;
         for partition in [0, 1, 2, 0] {
@@ -174,7 +177,9 @@ async fn an_interrupted_backup_is_not_offered_and_the_next_one_continues_it() {
 #[tokio::test]
 async fn a_missing_or_altered_file_breaks_its_backup_and_the_later_ones_of_its_chain() {
     let rig = Rig::new().await;
-    let [_, second, _] = [rig.back_up(1).await, rig.back_up(2).await, rig.back_up(3).await];
+    let _ = rig.back_up(1).await;
+    let second = rig.back_up(2).await;
+    let _ = rig.back_up(3).await;
     for path in [&manifest_path(&second.id), &second.keyspaces[0].parts[0].path] {
         let intact = rig.repository.get(path).await.unwrap().unwrap().to_vec();
         let mut flipped = intact.clone();
@@ -199,7 +204,8 @@ async fn a_missing_or_altered_file_breaks_its_backup_and_the_later_ones_of_its_c
 #[tokio::test]
 async fn found_damage_is_remembered_until_the_part_verifies_again() {
     let rig = Rig::new().await;
-    let [first, second] = [rig.back_up(1).await, rig.back_up(2).await];
+    let first = rig.back_up(1).await;
+    let second = rig.back_up(2).await;
     let path = &first.keyspaces[0].parts[0].path;
     let intact = rig.repository.get(path).await.unwrap().unwrap().to_vec();
     rig.repository.put(path, vec![0; intact.len()]).await.unwrap();
@@ -238,7 +244,8 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
     use std::os::unix::fs::{DirBuilderExt, symlink};
 
     let directory = tempfile::tempdir().unwrap();
-    let (root, mut strays) = (directory.path(), Vec::new());
+    let root = directory.path();
+    let mut strays = Vec::new();
     let folders = ["", "backups", "locks", "parts", "parts/000001"].map(|folder| root.join(folder));
     for folder in &folders {
         fs::create_dir_all(folder).unwrap();
@@ -358,7 +365,8 @@ async fn kept_days_end_with_the_latest_backup_or_now_whichever_is_earlier() {
 async fn backups_of_another_cluster_are_pruned_only_on_request() {
     let mut rig = Rig::new().await;
     for cluster in ["there", "here", "here", "there", "here"] {
-        (rig.cluster, rig.day) = (cluster, rig.day + 7);
+        rig.cluster = cluster;
+        rig.day = rig.day + 7;
         rig.back_up(1).await;
     }
     assert_eq!(rig.prune(2, None).await, [2]);

@@ -62,7 +62,8 @@ impl<'a> BackupWriter<'a> {
         manifest: Manifest,
         part_bytes_max: u64,
     ) -> Result<Self, Failure> {
-        let (parts, noted_at) = (vec![Vec::new(); manifest.keyspaces.len()], Instant::now());
+        let parts = vec![Vec::new(); manifest.keyspaces.len()];
+        let noted_at = Instant::now();
         let mut writer = Self {
             repository,
             lock,
@@ -105,7 +106,8 @@ impl<'a> BackupWriter<'a> {
 
         if counts.bytes > 0 {
             let part = &mut self.parts[self.keyspace];
-            let (offset, stored_bytes) = (part.len() as u64, frame.len() as u64);
+            let offset = part.len() as u64;
+            let stored_bytes = frame.len() as u64;
             let range = RecordFrame { part: saved.parts.len(), offset, stored_bytes, counts };
             match partition.runs.last_mut().filter(|_| run == RunKind::Continued) {
                 Some(last) => last.push(range),
@@ -166,7 +168,8 @@ impl<'a> BackupWriter<'a> {
             let part = Part { path, stored_bytes: bytes.len() as u64, blake3: blake3::hash(bytes).to_string() };
             // The bytes stay until they are stored: the backup goes on if a dropped keyspace cancels this call.
             self.repository.put(&part.path, bytes.clone()).await?;
-            (*bytes, self.unnoted_bytes) = (Vec::new(), self.unnoted_bytes + part.stored_bytes);
+            *bytes = Vec::new();
+            self.unnoted_bytes = self.unnoted_bytes + part.stored_bytes;
             saved.parts.push(part);
         }
         self.part_bytes = 0;
@@ -186,7 +189,9 @@ impl<'a> BackupWriter<'a> {
     async fn store_manifest(&mut self, path: &str) -> Result<(), Failure> {
         self.lock.check(self.repository).await?;
         let bytes = self.manifest.encode()?;
-        (self.manifest.stored_bytes, self.unnoted_bytes, self.noted_at) = (bytes.len() as u64, 0, Instant::now());
+        self.manifest.stored_bytes = bytes.len() as u64;
+        self.unnoted_bytes = 0;
+        self.noted_at = Instant::now();
         self.repository.put(path, bytes).await
     }
 }

@@ -174,7 +174,8 @@ impl<'a> Applier<'a> {
         loop {
             self.leave_out_expired(&mut open, outcomes);
             let tried = self.attempt(client, &open).await?;
-            let (mut left, open_count) = (Vec::new(), open.len());
+            let mut left = Vec::new();
+            let open_count = open.len();
             let mut reason = None;
             for (open, tried) in open.into_iter().zip(tried) {
                 match tried {
@@ -205,7 +206,8 @@ impl<'a> Applier<'a> {
 
     fn leave_out_expired(&self, open: &mut Vec<PendingLine>, outcomes: &mut Vec<LineOutcome>) {
         let now = if self.without_expiry { self.saved_at } else { self.client.time() };
-        let (conflict, without_expiry) = (self.keyspace.info().spec.conflict(), self.without_expiry);
+        let conflict = self.keyspace.info().spec.conflict();
+        let without_expiry = self.without_expiry;
         for expired in open.extract_if(.., |one| !expiry::prune(&mut one.line.record, conflict, now, without_expiry)) {
             outcomes.extend(expired.line.outcomes(Ok(LineEffect::Expired)));
         }
@@ -294,7 +296,8 @@ impl<'a> Applier<'a> {
 
         for mut steps in stages.into_values() {
             steps.retain(|(at, _)| tried[*at].is_none());
-            let (mut batched, mut counts) = (Vec::new(), Vec::new());
+            let mut batched = Vec::new();
+            let mut counts = Vec::new();
             for (at, step) in steps {
                 match step.count_index {
                     None => batched.push((at, step)),

@@ -157,7 +157,8 @@ fn json_lines(
     }
 
     // In the relaxed form, any row can be the first one with a typed value.
-    let (is_mongodb, is_unknown) = (options.format == Some(InputFormat::Mongodb), options.format.or(dump).is_none());
+    let is_mongodb = options.format == Some(InputFormat::Mongodb);
+    let is_unknown = options.format.or(dump).is_none();
     let mut is_first = true;
     let records = Box::new(move || match rows()? {
         Some((number, Ok(Some(row)))) => {

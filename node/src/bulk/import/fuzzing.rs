@@ -27,7 +27,8 @@ impl ImportReader {
     pub fn records(&self, file: Box<dyn Read>) -> Option<Vec<JsonRecord>> {
         let text = decoding::text(file).ok()?.take(TEXT_BYTES_MAX);
         let (lines, form) = formats::lines(Box::new(text), &self.options).ok()?;
-        let (mut lines, mut records) = (Lines::new(lines), Vec::new());
+        let mut lines = Lines::new(lines);
+        let mut records = Vec::new();
         while let Some(line) = lines.next().ok()? {
             records.extend(line.text.and_then(|text| (form.parse)(&text)).ok().flatten());
         }

@@ -209,14 +209,16 @@ impl<'a> Planner<'a> {
 
         let outer = self.turn;
         for (at, record) in records.iter().enumerate() {
-            let (start, is_last) = (self.steps.len(), at + 1 == records.len());
+            let start = self.steps.len();
+            let is_last = at + 1 == records.len();
             self.turn.is_hidden = outer.is_hidden || !is_last;
             self.turn.is_rewritten |= is_last && there.last().and_then(nested::tag) != nested::tag(record);
             let one = there.iter().find(|one| nested::tag(one) == nested::tag(record));
             self.plan(record, path, one.filter(|one| !is_replaced || stays(one)))?;
             for ImportStep { innermost, stage, .. } in &self.steps[start..] {
                 if innermost.value().is_some() || matches!(innermost, Operation::Enable) {
-                    (self.turn.stage, self.turn.is_rewritten) = (self.turn.stage.max(stage + 1), true);
+                    self.turn.stage = self.turn.stage.max(stage + 1);
+                    self.turn.is_rewritten = true;
                 }
             }
         }
@@ -424,8 +426,8 @@ mod tests {
     #[test]
     fn a_map_that_needs_a_marker_gets_one_that_lives_as_long_as_its_fields() {
         let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json("1") }];
-        let (map, empty) =
-            (View::Map([("a".into(), vec![View::Register { values }])].into()), View::Map(SortedMap::new()));
+        let map = View::Map([("a".into(), vec![View::Register { values }])].into());
+        let empty = View::Map(SortedMap::new());
         let marker = |record: &View, there: &View, conflict| {
             let first = steps(record, there, conflict, Counters::Add).unwrap().remove(0).operation();
             matches!(&first, Operation::Patch(patch) if patch.is_whole()).then(|| first.value().unwrap().expires_at)
@@ -538,8 +540,8 @@ mod tests {
             View::Map(SortedMap::from(fields))
         };
         let numbers = |steps: &[(Option<u32>, Operation)]| steps.iter().map(|(index, _)| index.unwrap()).collect();
-        let [before, after]: [Vec<u32>; 2] =
-            [View::Absent, counters(0, 0)].map(|there| numbers(&planned(&counters(0, 5), &there, Counters::Set)));
+        let before: Vec<u32> = numbers(&planned(&counters(0, 5), &View::Absent, Counters::Set));
+        let after: Vec<u32> = numbers(&planned(&counters(0, 5), &counters(0, 0), Counters::Set));
         assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));
     }
 
@@ -559,13 +561,15 @@ mod tests {
             let steps = ValuesAs::Replacements.steps(record, there, Conflict::Lww, Counters::Set).unwrap();
             steps.iter().map(|step| (step.stage, step.is_hidden)).collect()
         };
-        let (value, counter) = (|| register(&["true"]), || View::Counter(3));
+        let value = || register(&["true"]);
+        let counter = || View::Counter(3);
 
         let nested = map(vec![map(vec![counter(), value()]), value()]);
         assert_eq!(stages(&nested, &View::Absent), [(0, true), (0, true), (1, false)]);
         assert_eq!(stages(&nested, &nested), []);
 
-        let (value_last, flag_last) = (map(vec![View::Flag(true), value()]), map(vec![value(), View::Flag(true)]));
+        let value_last = map(vec![View::Flag(true), value()]);
+        let flag_last = map(vec![value(), View::Flag(true)]);
         assert_eq!(stages(&value_last, &map(vec![value()])), [(0, true), (1, false)]);
         assert_eq!(stages(&value_last, &flag_last), [(0, false)]);
         assert_eq!(stages(&flag_last, &value_last), [(0, false)]);
@@ -617,7 +621,8 @@ mod tests {
         let patch = |depth: usize, part: Operation| {
             (None::<u32>, Operation::Patch(Patch::new(vec![(vec!["f".to_owned(); depth], part)]).unwrap()))
         };
-        let (number, object) = (map(register(&["1"])), map(map(register(&["1"]))));
+        let number = map(register(&["1"]));
+        let object = map(map(register(&["1"])));
         let write = || Operation::Replace { value: Value::json("1") };
         assert_eq!(planned(&number, &object, Counters::Set), [patch(1, write())]);
         assert_eq!(planned(&object, &number, Counters::Set), [patch(2, write())]);

@@ -21,7 +21,8 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
     let expired_by = if args.without_expiry { WallTime(0) } else { now };
     let Input { lines, form, .. } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
-    let (mut valid, mut failed) = (0_usize, 0_usize);
+    let mut valid = 0_usize;
+    let mut failed = 0_usize;
     let mut left_out = LineCounts::default();
     let mut survey = InputSurvey::new(args, form, true);
     while let Some(line) = lines.next().map_err(|failure| Failure::new(INPUT, failure.message()))? {

@@ -102,7 +102,8 @@ impl InputSurvey {
         });
         let mixed = self.types.iter().filter(|(_, kinds)| kinds.len() > 1).map(|(name, kinds)| {
             let kinds: Vec<_> = kinds.iter().map(|(kind, line)| format!("{kind} ({unit} {line})")).collect();
-            let (name, kinds) = (excerpt(name, NAME_CHARS), kinds.join(", "));
+            let name = excerpt(name, NAME_CHARS);
+            let kinds = kinds.join(", ");
             format!("note: column `{name}` has mixed types: {kinds}; --type gives it one")
         });
         let literals = self.types.iter().filter(|(_, kinds)| matches!(kinds[..], [(LITERAL, _)])).map(|(name, _)| {

@@ -197,7 +197,9 @@ impl ProcessEntry {
         let stat = std::fs::read(format!("/proc/{}/stat", id.as_raw_nonzero())).ok()?;
         let mut fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
         let is_zombie = fields.next()? == "Z";
-        let [parent, group, session] = [(); 3].map(|()| fields.next().and_then(parse_id));
+        let parent = fields.next().and_then(parse_id);
+        let group = fields.next().and_then(parse_id);
+        let session = fields.next().and_then(parse_id);
         Some(Self { id, is_zombie, parent, group, session })
     }
 }
@@ -221,7 +223,9 @@ fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
     let ids = entries.filter_map(|entry| parse_id(entry.file_name().to_str()?));
     let mut others: Vec<_> = ids.filter(|id| !excluded.contains(id)).filter_map(ProcessEntry::read).collect();
 
-    let (mut found, mut parent, mut at) = (Vec::new(), Some(getpid()), 0);
+    let mut found = Vec::new();
+    let mut parent = Some(getpid());
+    let mut at = 0;
     while parent.is_some() {
         found.extend(others.extract_if(.., |process| process.parent == parent));
         parent = found.get(at).map(|process| process.id);

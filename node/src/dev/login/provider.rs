@@ -62,7 +62,8 @@ impl Provider {
     /// Returns the response of the token endpoint (RFC 6749 §5.1).
     pub(super) fn tokens(&self, ticket: Ticket, lifetime_s: u64) -> Result<Json, &'static str> {
         let needed = self.issuers().get(&ticket.issuer).cloned().ok_or(UNKNOWN_ISSUER)?;
-        let (subject, now) = (subject(&ticket.name)?, wall_time().0 / 1_000);
+        let subject = subject(&ticket.name)?;
+        let now = wall_time().0 / 1_000;
         let mut identity = json!({
             "iss": self.url(&ticket.issuer), "sub": subject, "aud": ticket.client, "iat": now, "exp": now + lifetime_s,
             "name": ticket.name.trim(), "email": format!("{subject}@example.com"), "email_verified": true,

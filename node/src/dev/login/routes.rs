@@ -51,7 +51,8 @@ pub(super) fn routes(provider: Arc<Provider>) -> Router {
 
 /// Refuses pages of other machines, and foreign names of this one (DNS rebinding). Other pages may read the response.
 async fn only_local(request: Request, next: Next) -> Response {
-    let [host, origin] = [HOST, ORIGIN].map(|name| request.headers().get(name).cloned());
+    let host = request.headers().get(HOST).cloned();
+    let origin = request.headers().get(ORIGIN).cloned();
     let is_local =
         |scheme: &str, value: &HeaderValue| local(&format!("{scheme}{}", value.to_str().unwrap_or_default())).is_ok();
     if !host.is_some_and(|host| is_local("http://", &host)) || origin.as_ref().is_some_and(|page| !is_local("", page)) {
@@ -70,7 +71,8 @@ async fn discovery(State(provider): SharedProvider, Path(issuer): Path<String>) 
     if !provider.issuers().contains_key(&issuer) {
         return Err(invalid(UNKNOWN_ISSUER));
     }
-    let (url, origin) = (provider.url(&issuer), &provider.origin);
+    let url = provider.url(&issuer);
+    let origin = &provider.origin;
     Ok(Json(json!({
         "issuer": url,
         "authorization_endpoint": format!("{url}/authorize"),
@@ -111,7 +113,8 @@ async fn authorize(
         return Ok(([(X_FRAME_OPTIONS, "deny")], Html(include_str!("form.html"))).into_response());
     };
 
-    let [nonce, challenge] = ["nonce", "code_challenge"].map(|name| query.get(name).cloned());
+    let nonce = query.get("nonce").cloned();
+    let challenge = query.get("code_challenge").cloned();
     let ticket = Ticket { issuer, name, client: given("client_id").into(), nonce, challenge, ..Ticket::default() };
     Ok(redirect(target, &query, Some(("code", &provider.sign(&json!(ticket))))))
 }

@@ -13,7 +13,8 @@ use crate::terminal::output::note;
 
 impl DevNodes {
     pub(super) async fn inject(&mut self, name: &str, fault: Fault) -> Result<(), Failure> {
-        let (index, all) = (self.find(name)?, self.running_first());
+        let index = self.find(name)?;
+        let all = self.running_first();
         if !self.children[index].is_running() && fault != Fault::Wipe {
             return Err(Failure::usage(format!("{name} does not run")));
         }

@@ -150,7 +150,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             feed_bytes_min: 0,
         };
         let files = RowsFiles::open(disk, &options, Arc::new(meta), store_id, files)?;
-        let (rows, at) = (files.reader().snapshots().map_err(OpenError::Disk)?, files.at());
+        let rows = files.reader().snapshots().map_err(OpenError::Disk)?;
+        let at = files.at();
         Ok(Self { disk, rows, at, identity: IdentityReport { format, store_id, node, cluster, place, leases }, blobs })
     }
 
@@ -232,7 +233,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         keyspace: KeyspaceId,
         each: &mut dyn FnMut(Place, Object) -> ControlFlow<()>,
     ) -> Result<bool, OpenError> {
-        let (mut logged, mut is_whole) = (BTreeMap::<RowKey, Object>::new(), true);
+        let mut logged = BTreeMap::<RowKey, Object>::new();
+        let mut is_whole = true;
         let (_, replayed) = in_file(WAL_FILES, || {
             wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |record| {
                 if keyspace_of(&record.key) == keyspace {

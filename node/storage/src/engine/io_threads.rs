@@ -184,7 +184,9 @@ impl<D: Disk> WalWork<D> {
         }
 
         if self.wal.position() - self.burst_at >= BURST_BYTES {
-            (self.burst_at, self.idle_count, self.is_shrunk) = (self.wal.position(), 0, false);
+            self.burst_at = self.wal.position();
+            self.idle_count = 0;
+            self.is_shrunk = false;
             self.look(done)?;
         }
         Ok(())
@@ -239,7 +241,8 @@ impl IoThread for RowsThread {
     type Effect = RowsEffect;
 
     fn perform(&mut self, effects: Vec<RowsEffect>) -> Vec<StoreDone> {
-        let (rest, shared) = (&mut self.rest, &self.space);
+        let rest = &mut self.rest;
+        let shared = &self.space;
         self.rows.work(|(rows, held), done| {
             let mut effects = effects.into_iter().peekable();
             while let Some(effect) = effects.next() {
@@ -264,7 +267,8 @@ impl IoThread for RowsThread {
                         StoreDone::Dropped { work: DropRows { from, ..work }, written }
                     }
                     RowsEffect::Sweep(work) => {
-                        let (swept, space) = (rows.sweep(&work, rest)?, rows.space()?);
+                        let swept = rows.sweep(&work, rest)?;
+                        let space = rows.space()?;
                         *shared.lock().unwrap_or_else(PoisonError::into_inner) = space;
                         StoreDone::Swept(Box::new(swept))
                     }

@@ -114,7 +114,8 @@ impl Meta {
                 }
             }
         }
-        let (identity, leases) = (identity.ok_or_else(|| damaged(IDENTITY))?, leases.ok_or_else(|| damaged(LEASES))?);
+        let identity = identity.ok_or_else(|| damaged(IDENTITY))?;
+        let leases = leases.ok_or_else(|| damaged(LEASES))?;
         Ok(MetaContent { identity, leases, wal_epoch, files, blobs })
     }
 

@@ -183,7 +183,8 @@ impl<D: Disk> Engine<D> {
         let mut rows = RowsFiles::open(disk, options, Arc::clone(&meta), identity.store_id, files)?;
         markers.iter().try_for_each(|name| remove_if_there(disk, name))?;
         rows.resume(disk)?;
-        let (at, marks) = (rows.at(), rows.marks()?);
+        let at = rows.at();
+        let marks = rows.marks()?;
 
         let (wal, ReplayedWal { memtable, mut damaged_records }) =
             in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
@@ -288,7 +289,8 @@ pub(super) fn remove_if_there<D: Disk>(disk: &D, name: &str) -> Result<(), OpenE
 /// Replaces a file by a synced copy of it.
 pub(super) fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), OpenError> {
     let copy = || {
-        let (from, to) = (disk.open(name)?, disk.open(new)?);
+        let from = disk.open(name)?;
+        let to = disk.open(new)?;
         let len = from.len()?;
         to.set_len(len)?;
         let mut buffer = vec![0; COPY_BYTES];
@@ -394,7 +396,8 @@ pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
 
 /// Brings a file into the kernel's cache, as far as it fits. That is far quicker than the random reads of redb's check.
 fn warm<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
-    let (file, mut buffer) = (disk.open(name)?, vec![0; COPY_BYTES]);
+    let file = disk.open(name)?;
+    let mut buffer = vec![0; COPY_BYTES];
     (0..file.len()? / COPY_BYTES as u64).try_for_each(|step| file.read(step * COPY_BYTES as u64, &mut buffer))
 }
 

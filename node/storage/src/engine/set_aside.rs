@@ -23,7 +23,8 @@ use crate::cell::{CELLS_COUNT_MAX, CellId};
 pub fn begin<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenError> {
     let failed = |error: io::Error| OpenError::Disk(error.into());
     let stores = stores(home).map_err(failed)?;
-    let (mut taken, mut needed_bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut needed_bytes = 0;
     for store in &stores {
         taken.extend(numbers(store).map_err(failed)?);
         for file in files(store).map_err(failed)? {

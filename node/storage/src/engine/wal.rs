@@ -245,7 +245,8 @@ impl<F: StorageBackend> Wal<F> {
             }
             let free_max = usize::try_from(FREE_BYTES_MAX / wal.options.segment_bytes).unwrap_or(usize::MAX);
             let free_max = free_max.min(FREE_SEGMENTS_MAX);
-            let (mut kept, newest) = (VecDeque::new(), wal.epoch());
+            let mut kept = VecDeque::new();
+            let newest = wal.epoch();
             for segment in std::mem::take(&mut wal.free) {
                 let is_newest = segment.epoch == newest && newest > 0;
                 if is_newest || segment.bytes == wal.options.segment_bytes && kept.len() < free_max {

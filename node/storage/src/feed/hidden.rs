@@ -70,7 +70,8 @@ impl HiddenChanges {
             self.added_count += 1;
             if self.added_count == KEPT_COUNT_MIN {
                 self.runs.retain(|_, run| run.last > self.trimmed_at);
-                (self.trimmed_at, self.added_count) = (new.last, 0);
+                self.trimmed_at = new.last;
+                self.added_count = 0;
             }
         }
     }

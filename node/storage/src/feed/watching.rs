@@ -414,7 +414,8 @@ mod tests {
     /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one tenant.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index };
-        let (place, tenant) = (&place("c", ""), Some(Tenant::of(number / 1_000)));
+        let place = &place("c", "");
+        let tenant = Some(Tenant::of(number / 1_000));
         watches.next = number;
         watches.add(
             NewWatch { partition, place, below: false, after: Lsn(through), tenant, waits: true },
@@ -428,7 +429,9 @@ mod tests {
     }
 
     fn empty_page(next: u64) -> FeedPage {
-        let (changes, damaged, next) = (Vec::new(), Vec::new(), Lsn(next));
+        let changes = Vec::new();
+        let damaged = Vec::new();
+        let next = Lsn(next);
         FeedPage { changes, damaged, next, limit: next, floor: Lsn(0), finished: true }
     }
 

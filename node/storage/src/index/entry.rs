@@ -89,7 +89,8 @@ impl Section {
     /// Returns the range of the wild rows of a collection. An index across collections has none of its `own`. Rows with
     /// additions are wild unless the index `lists_sums`.
     pub(crate) fn wild_range(self, own: Option<&[u8]>, lists_sums: bool) -> EntryRange {
-        let (first, last) = (TermKey::WILD, if lists_sums { TermKey::WILD } else { TermKey::SUMMED });
+        let first = TermKey::WILD;
+        let last = if lists_sums { TermKey::WILD } else { TermKey::SUMMED };
         EntryRange {
             from: self.before(own, &first.0),
             to: self.after(own, &last.0),
@@ -127,7 +128,8 @@ impl Section {
 /// Returns the entries of a row or a delta in ascending order. Without an `object`, the row is partial or unreadable.
 pub(crate) fn entries_of(specs: Option<&IndexSpecs>, row: &RowKey, object: Option<&Object>) -> Vec<Vec<u8>> {
     let Some(specs) = specs else { return Vec::new() };
-    let ((collection, key), mut entries) = (row.names(), Vec::new());
+    let (collection, key) = row.names();
+    let mut entries = Vec::new();
     for (&index, spec) in specs.iter().filter(|(_, spec)| spec.covers(&collection)) {
         let section = Section { partition: row.partition(), keyspace: row.keyspace(), index };
         let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of_fields(object, &spec.paths)).into_keys();

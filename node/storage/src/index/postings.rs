@@ -217,7 +217,8 @@ impl Memtables {
 
     /// Computes the postings of a key from the memtables, and returns their weight. They replace the present ones unless it `keeps` these.
     fn post_again(&mut self, specs: &IndexSpecs, key: &RowKey, keeps: bool) -> usize {
-        let (mut entries, mut lsn) = (Vec::new(), Lsn::default());
+        let mut entries = Vec::new();
+        let mut lsn = Lsn::default();
         for part in self.entries(key).into_iter().flatten() {
             entries.extend(entries_of(Some(specs), key, Some(&part.object())));
             lsn = lsn.max(part.lsn);

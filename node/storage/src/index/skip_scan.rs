@@ -30,7 +30,8 @@ impl LookupRequest {
         mut seek: impl FnMut(&[u8]) -> Result<Option<Vec<u8>>, E>,
     ) -> Result<(), E> {
         let Some(SkipScan { root, ranges: requested }) = &self.skip_scan else { return Ok(()) };
-        let (section, [(ranges, _), (wild_ranges, wild)]) = (self.section, &mut self.searches);
+        let section = self.section;
+        let [(ranges, _), (wild_ranges, wild)] = &mut self.searches;
         ranges.clear();
         wild_ranges.clear();
 

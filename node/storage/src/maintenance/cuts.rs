@@ -99,7 +99,8 @@ impl Store {
         if self.cuts.waiting.is_empty() && self.cuts.held.is_empty() || !self.progress.serving {
             return;
         }
-        let (flushed, growth_bytes) = (self.flushed_through(), self.growth_bytes());
+        let flushed = self.flushed_through();
+        let growth_bytes = self.growth_bytes();
         let Cuts { waiting, held, .. } = &mut self.cuts;
         let mut reads = Vec::new();
         for (cut, (_, partitions)) in waiting.extract_if(.., |_, (through, _)| *through <= flushed) {
@@ -165,7 +166,9 @@ mod tests {
     #[test]
     fn a_cut_during_a_flush_has_no_later_write_and_ends_when_it_costs_too_much_space() {
         for end in [flushed(3, GROWTH_BYTES_MAX), StoreDone::Space(DiskSpace::Scarce)] {
-            let (mut store, out, object) = (busy_store(), &mut Vec::new(), Object::default());
+            let mut store = busy_store();
+            let out = &mut Vec::new();
+            let object = Object::default();
             let leases = StoreLeases { lsns_end: 9, ..store.leases() };
             after(&mut store, StoreDone::Leased(leases));
             store.set_digest_key(DigestKey([1; 32]), out);

@@ -31,7 +31,8 @@ impl DroppedKeyspaces {
             && end.0.saturating_add(1) >= first.0
         {
             self.0.remove(&start);
-            (first, last) = (first.min(start), last.max(end));
+            first = first.min(start);
+            last = last.max(end);
         }
         self.0.insert(first, last);
     }

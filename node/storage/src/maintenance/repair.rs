@@ -75,7 +75,8 @@ impl Store {
         if let Some(after) = after {
             range.from = Bound::Excluded(Bytes::copy_from_slice(after.as_bytes()));
         }
-        let (rows_max, bytes_max) = (HINTS_ROWS_MAX, HINTS_BYTES_MAX);
+        let rows_max = HINTS_ROWS_MAX;
+        let bytes_max = HINTS_BYTES_MAX;
         let request = self.scans.begin(|id| ScanRequest { id, range, reverse: false, rows_max, bytes_max });
         let id = request.id;
         if self.progress.serving {
@@ -103,7 +104,8 @@ impl Store {
         out: &mut Vec<StoreEffect>,
         events: &mut Vec<StoreEvent>,
     ) {
-        let (end, limit) = (self.feed_end(), self.watches.page_limit(id, self.synced()).unwrap_or(self.feed_limit()));
+        let end = self.feed_end();
+        let limit = self.watches.page_limit(id, self.synced()).unwrap_or(self.feed_limit());
         let Some((request, freshness)) = self.feeds.running(id) else { return };
         if self.watches.drop_orphan(id) {
             return self.feeds.finish(id);

@@ -246,7 +246,8 @@ impl Store {
             if may_compact {
                 sweeper.row_stats.compaction = Compaction::Running;
             }
-            let (dropped, lww) = (Arc::clone(&sweeper.dropped), Arc::clone(&self.rules.lww));
+            let dropped = Arc::clone(&sweeper.dropped);
+            let lww = Arc::clone(&self.rules.lww);
             let indexes = Arc::clone(&self.rules.indexes);
             let sweep = Sweep { dropped, expired_by, lww, indexes, may_compact, pass, free_space: self.free_space };
             out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));

@@ -96,7 +96,8 @@ impl Store {
         let Some(digest_key) = self.rules.digest_key.clone() else { return };
         if let Some(Piece { rows, replay_from, is_first }) = self.memtables.next_piece(self.synced()) {
             let lww = Arc::clone(&self.rules.lww);
-            let (is_urgent, free_space) = (self.memtables.is_urgent(), self.free_space);
+            let is_urgent = self.memtables.is_urgent();
+            let free_space = self.free_space;
             let no_dictionary = Arc::clone(&self.rules.no_dictionary);
             let indexes = Arc::clone(&self.rules.indexes);
             let flush =

@@ -127,7 +127,8 @@ impl Memtables {
     /// Prepares the memtables for a scan, as `put_in_order` does for readers of changes.
     pub(crate) fn prepare_scan(&mut self, range: &RowRange) {
         if !range.is_empty() {
-            let (bounds, frozen) = (range.bounds(), self.frozen.iter_mut().map(|frozen| &mut frozen.rest));
+            let bounds = range.bounds();
+            let frozen = self.frozen.iter_mut().map(|frozen| &mut frozen.rest);
             for memtable in frozen.chain([&mut self.active]) {
                 memtable.prepare_range(&bounds);
             }
@@ -302,7 +303,8 @@ impl Memtables {
         let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) = self.frozen.front_mut() else {
             return Vec::new();
         };
-        let (piece, done) = (Arc::make_mut(piece), (Bound::Unbounded, Bound::Excluded(left.clone())));
+        let piece = Arc::make_mut(piece);
+        let done = (Bound::Unbounded, Bound::Excluded(left.clone()));
         let keys = piece.range(done.clone()).map(|(key, _)| key.clone()).collect();
         piece.drop_range(&done, piece.last());
         let drops = drops.clone();
@@ -420,7 +422,8 @@ mod tests {
     fn a_reader_of_the_feed_does_not_raise_the_pressure() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), BUDGET.memtables_bytes_max());
-        let (bytes, pressure) = (memtables.bytes(), memtables.pressure(DiskSpace::Enough));
+        let bytes = memtables.bytes();
+        let pressure = memtables.pressure(DiskSpace::Enough);
         memtables.put_in_order(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 });
         assert!(memtables.bytes() > bytes && memtables.pressure(DiskSpace::Enough) <= pressure);
     }
@@ -450,7 +453,8 @@ mod tests {
         for dropped_at in 0..3 {
             let mut memtables = Memtables::new(BUDGET, Memtable::default());
             fill(&mut memtables, &mut (1..), BUDGET.memtable_bytes_max());
-            let (last, mut flushed) = (memtables.last().unwrap(), Lsn(0));
+            let last = memtables.last().unwrap();
+            let mut flushed = Lsn(0);
             for step in 0..100 {
                 if step == dropped_at {
                     memtables.drop_range(&Extent { partition, keyspace: None }, last);
@@ -477,7 +481,8 @@ mod tests {
         fill(&mut memtables, &mut lsns, BUDGET.memtables_bytes_max());
         assert!(memtables.pressure(DiskSpace::Enough) > 1.0, "the last delta went beyond the limit");
 
-        let (mut rows_count, mut pieces_count) = (0, 0);
+        let mut rows_count = 0;
+        let mut pieces_count = 0;
         while let Some(piece) = memtables.next_piece(last) {
             let before = memtables.bytes();
             let rows = piece.rows;
@@ -487,7 +492,8 @@ mod tests {
                 (pieces_count == 0, rows_count + rows.iter().len() as u64 == last.0)
             );
             assert!(piece.replay_from.is_none_or(|replay_from| replay_from == last));
-            (rows_count, pieces_count) = (rows_count + rows.iter().len() as u64, pieces_count + 1);
+            rows_count = rows_count + rows.iter().len() as u64;
+            pieces_count = pieces_count + 1;
             memtables.flushed();
             assert_eq!(memtables.bytes(), before - rows.bytes());
         }

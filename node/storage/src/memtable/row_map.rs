@@ -130,7 +130,8 @@ impl<V> RowMap<V> {
         is_selected: impl Fn(&V) -> bool,
         size: impl Fn(&RowKey, &V) -> usize,
     ) -> usize {
-        let (positions, mut bytes) = (self.positions(bounds), 0);
+        let positions = self.positions(bounds);
+        let mut bytes = 0;
         let mut count = |(key, value): (RowKey, V)| {
             bytes += size(&key, &value);
             self.len -= 1;
@@ -163,7 +164,8 @@ impl<V> RowMap<V> {
         bytes_max: usize,
         size: impl Fn(&RowKey, &V) -> usize,
     ) -> (Self, usize) {
-        let (mut end, mut bytes) = (Self::default(), 0);
+        let mut end = Self::default();
+        let mut bytes = 0;
         while (end.len == 0 || end.len < count_max && bytes < bytes_max)
             && let Some((partition, mut map)) = self.partitions.pop()
         {
@@ -175,7 +177,8 @@ impl<V> RowMap<V> {
             if let Some(whole_bytes) = whole_bytes.filter(|whole_bytes| bytes + whole_bytes < bytes_max) {
                 bytes += whole_bytes;
             } else {
-                let (tree, mut first) = (map.tree(), None);
+                let tree = map.tree();
+                let mut first = None;
                 for (key, value) in tree.iter().rev().take(count_left) {
                     first = Some(key);
                     bytes += size(key, value);
@@ -300,7 +303,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_map_behaves_like_a_tree(steps in prop::collection::vec((0..12u8, 0..40usize), 0..120)) {
-            let (mut map, mut tree) = (RowMap::default(), BTreeMap::new());
+            let mut map = RowMap::default();
+            let mut tree = BTreeMap::new();
             for (kind, number) in steps {
                 let keyspace = (number as u64 % 3).checked_sub(1).map(KeyspaceId);
                 let bounds = Extent { partition: partition(number as u8), keyspace }.bounds();

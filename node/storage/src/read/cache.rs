@@ -88,7 +88,8 @@ impl CachedForms {
     fn overwrite(&mut self, delta: &Object) -> Option<CacheJoin> {
         let is_light = |bytes: &&Bytes| bytes.len() <= WHOLE_WEIGHT_MAX * delta.weight() + OVERWRITTEN_CONTEXT_BYTES;
         let encoded = self.encoded.as_ref().filter(is_light)?;
-        let ((whole, lost), weight_before) = (delta.overwrite(encoded)?, encoded.len());
+        let (whole, lost) = delta.overwrite(encoded)?;
+        let weight_before = encoded.len();
         *self = Self::encoded(whole.clone());
         Some(CacheJoin { whole: Some(whole), lost, weight_before })
     }
@@ -434,7 +435,8 @@ mod tests {
         };
         let row = shoal_protocol::object::merge(&put(1), &put(2)).encode();
         let removal = Object::of_context(put(2).context().clone());
-        let [mut loaded, mut written] = [(); 2].map(|()| CachedForms::encoded(row.clone()));
+        let mut loaded = CachedForms::encoded(row.clone());
+        let mut written = CachedForms::encoded(row.clone());
 
         loaded.change_and_detach(|object| object.merge_into(&removal));
         written.merge(&removal, false, &mut 0);
@@ -445,7 +447,8 @@ mod tests {
 
     #[test]
     fn the_drop_of_a_keyspace_leaves_its_objects_to_the_eviction() {
-        let (mut store, key) = (busy_store(), row_key("a"));
+        let mut store = busy_store();
+        let key = row_key("a");
         store.rules.lww = crate::LwwKeyspaces([(key.keyspace(), None)].into()).into();
         store.set_lww(crate::LwwKeyspaces::default());
         store.set_dropped(&std::sync::Arc::new(std::iter::once(key.keyspace()).collect()));

@@ -23,8 +23,10 @@ impl Store {
         out: &mut Vec<StoreEffect>,
         events: &mut Vec<StoreEvent>,
     ) {
-        let (mut keys, mut damaged) = (Vec::new(), Vec::new());
-        let (cached_before, mut joined_bytes) = (self.cache.bytes(), 0);
+        let mut keys = Vec::new();
+        let mut damaged = Vec::new();
+        let cached_before = self.cache.bytes();
+        let mut joined_bytes = 0;
         for LoadedRow { key, row } in rows {
             let Some(freshness) = self.loads.reading(&key) else { continue };
             if freshness.must_repeat(at.is_behind(&self.progress.rows)) {

@@ -134,7 +134,9 @@ pub(crate) fn join_page(
 ) -> ScanPage {
     let (found, mut finished) = gather(request, read, tables);
     let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
-    let (mut bytes, mut joined_bytes, mut arena) = (0, 0, Arena::default());
+    let mut bytes = 0;
+    let mut joined_bytes = 0;
+    let mut arena = Arena::default();
 
     page.rows.reserve(found.len().min(request.rows_max));
     for (key, found) in found {
@@ -281,7 +283,8 @@ mod tests {
 
     #[test]
     fn an_entry_without_a_row_shows_no_losing_value_under_lww() {
-        let (mut memtable, mut expected) = (Memtable::default(), Object::default());
+        let mut memtable = Memtable::default();
+        let mut expected = Object::default();
         for n in 1..=2 {
             let mint = Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total: None };
             let object = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap();
@@ -300,7 +303,8 @@ mod tests {
 
     #[test]
     fn a_page_is_read_again_only_after_a_commit_within_it() {
-        let (partition, keyspace) = (Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, KeyspaceId(1));
+        let partition = Partition { class: ReplicationClass::new(3, 2, 2), index: 1 };
+        let keyspace = KeyspaceId(1);
         let key =
             |number| RowKey::new(partition, &Place { keyspace, collection: Bytes::new(), key: vec![number].into() });
         let is_repeated = |reverse, finished, commits: &[u8]| {

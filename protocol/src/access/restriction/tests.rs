@@ -52,7 +52,8 @@ fn value(json: &'static str) -> Operation {
 }
 
 fn delta(actor: Actor, seen: &Object, operation: &Operation) -> Object {
-    let (prev, hlc) = (seen.context().max(actor), seen.hlc_max().next_write(NOW));
+    let prev = seen.context().max(actor);
+    let hlc = seen.hlc_max().next_write(NOW);
     bind(operation, &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None }, seen)
         .unwrap()
 }
@@ -72,17 +73,20 @@ fn judge(restriction: &Restriction, before: &Object, delta: &Object) -> String {
 
 #[test]
 fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothing_else() {
-    let (absent, operation) = (Object::default(), put(r#"{"title":"a"}"#));
+    let absent = Object::default();
+    let operation = put(r#"{"title":"a"}"#);
     let numbered = Numbered { session: USER, number: 1, operation: &operation, seen: None };
     let created = numbered.bind(&absent, NOW).unwrap();
-    let (patched, deleted) = (served(&created, &patch(r#"{"title":"b"}"#)), served(&created, &Operation::Delete));
+    let patched = served(&created, &patch(r#"{"title":"b"}"#));
+    let deleted = served(&created, &Operation::Delete);
     for (before, of_another) in [(&absent, "Ok"), (&created, "Exists"), (&patched, "Exists"), (&deleted, "Ok")] {
         assert_eq!(judge(&CREATE, before, &created), "Ok");
         assert_eq!(judge(&CREATE, before, &numbered.bind(before, NOW).unwrap()), "Ok");
         assert_eq!(judge(&CREATE, before, &delta(USER, before, &operation)), of_another);
     }
 
-    let [first, reused] = ["1", "2"].map(|json| delta(USER, &absent, &value(json)));
+    let first = delta(USER, &absent, &value("1"));
+    let reused = delta(USER, &absent, &value("2"));
     assert_eq!([judge(&CREATE, &absent, &first), judge(&CREATE, &first, &reused)], ["Ok", "Exists"]);
     for other in [patch(r#"{"a":1}"#), Operation::CounterAdd { by: 1 }, Operation::Delete] {
         assert_eq!(judge(&CREATE, &absent, &delta(USER, &absent, &other)), "NoCreation");
@@ -104,7 +108,9 @@ fn a_reused_dot_changes_nothing_in_a_memtable_that_lacks_the_row() {
         bind(&at(MARKER_FIELD, value("{}")), &mint, &Object::default()).unwrap()
     };
     let row = served(&marker(0, 2, 5), &patch(r#"{"state":"rejected"}"#));
-    let (repeated, backdated, removed) = (marker(1, 2, 5), marker(1, 2, 1), marker(0, 1, 9));
+    let repeated = marker(1, 2, 5);
+    let backdated = marker(1, 2, 1);
+    let removed = marker(0, 1, 9);
     let sent = |delta: &Object| {
         assert_eq!([judge(&CREATE, &row, delta), judge(&fields(), &row, delta)], ["Ok", "Ok"]);
         merge(delta, &TrialWrite::new(&row, delta, &SPEC, NOW).correction().unwrap())
@@ -264,7 +270,9 @@ fn an_expiry_is_that_of_the_keyspace_or_of_the_document() {
 
 #[test]
 fn a_new_record_has_half_of_its_ttl_left() {
-    let (absent, spec, mut operation) = (Object::default(), SPEC.with_ttl(Some(900)), put("{}"));
+    let absent = Object::default();
+    let spec = SPEC.with_ttl(Some(900));
+    let mut operation = put("{}");
     spec.prepare(&mut operation, NOW).unwrap();
     let created = delta(USER, &absent, &operation);
     for restriction in [CREATE, fields()] {

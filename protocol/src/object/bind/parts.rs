@@ -61,7 +61,8 @@ impl Binding<'_> {
     /// Removes what has expired in the fields that get an expiry mark. An old value would hide the mark, and old edits would count
     /// again. Returns the floors for that.
     pub(super) fn restart_expired(&mut self, operation: &Operation, whole: &Object) -> Body {
-        let (observed, mut all) = (self.observed, Body::default());
+        let observed = self.observed;
+        let mut all = Body::default();
         for path in operation.marked_fields() {
             let cutoff = whole.body.at(path).and_then(|field| field.ended_at(self.mint.hlc.wall()));
             let Some((cutoff, here)) = cutoff.zip(observed.body.at(path)) else { continue };
@@ -102,7 +103,8 @@ impl Binding<'_> {
 
     /// Binds parts whose paths lead through the current place.
     fn fields(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
-        let (depth, absent) = (self.path.len(), Body::default());
+        let depth = self.path.len();
+        let absent = Body::default();
         let mut fields = SortedMap::for_count(parts.len());
         for parts in parts.chunk_by(|a, b| a.0[depth] == b.0[depth]) {
             let (path, _) = &parts[0];

@@ -81,7 +81,8 @@ impl<'a> SplitHead<'a> {
             _ => return None,
         };
         let actors = ActorTable::read(reader).ok()?;
-        let (mut named, mut others) = (Context::default(), Vec::with_capacity(actors.len().saturating_sub(1)));
+        let mut named = Context::default();
+        let mut others = Vec::with_capacity(actors.len().saturating_sub(1));
         let mut of_delta = delta.actors().peekable();
         reader.array().ok()?;
         for actor in actors.iter() {
@@ -112,7 +113,8 @@ fn only_value(reader: &mut Reader<'_>, actors: &ActorTable) -> Option<(Hlc, Dot)
 
 /// Merges two ascending lists of actors.
 fn merged(a: impl Iterator<Item = Actor>, b: impl Iterator<Item = Actor>) -> impl Iterator<Item = Actor> {
-    let (mut a, mut b) = (a.peekable(), b.peekable());
+    let mut a = a.peekable();
+    let mut b = b.peekable();
     std::iter::from_fn(move || a.next_if(|next| b.peek().is_none_or(|other| next < other)).or_else(|| b.next()))
 }
 
@@ -148,10 +150,12 @@ mod tests {
     fn play(steps: &[Step]) -> usize {
         let keys = ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]);
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let (mut object, mut count) = (Object::default(), 0);
+        let mut object = Object::default();
+        let mut count = 0;
         for (at, step) in steps.iter().enumerate() {
             let delta = delta(&object, 1 + at as u64, *step);
-            let (before, stored) = (object.context().clone(), object.encode());
+            let before = object.context().clone();
+            let stored = object.encode();
             object.merge_into(&delta);
             let lost = object.prune_lww_by(&delta);
             let bytes = object.encode();

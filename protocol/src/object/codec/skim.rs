@@ -117,7 +117,8 @@ fn has_expiry(view: &View) -> bool {
 
 impl PlainValue<'_> {
     pub(crate) fn to_value(&self, input: &Bytes) -> Value {
-        let (content_type, expires_at) = (self.content_type.clone(), self.expires_at);
+        let content_type = self.content_type.clone();
+        let expires_at = self.expires_at;
         Value { content_type, bytes: input.slice_ref(self.bytes), expires_at }
     }
 }

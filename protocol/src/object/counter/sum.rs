@@ -87,7 +87,8 @@ impl Counter {
     /// Returns the merge of two counters, of which at least one has a sum.
     pub(crate) fn merged_around_sums(&self, other: &Self) -> Self {
         let through = self.summed_through().max(other.summed_through()).unwrap_or_default();
-        let (mine, theirs) = (self.ended_by(through), other.ended_by(through));
+        let mine = self.ended_by(through);
+        let theirs = other.ended_by(through);
         let mut sums: Vec<Span> = Vec::new();
         for sum in Spans::of(self.iter().chain(other.iter()), is_sum).0.into_iter().rev() {
             if sums.last().is_none_or(|later| sum.through < later.since) {
@@ -157,7 +158,8 @@ impl Span {
     }
 
     fn plus(self, other: Self) -> Self {
-        let (since, through) = (self.since.min(other.since), self.through.max(other.through));
+        let since = self.since.min(other.since);
+        let through = self.through.max(other.through);
         Self { since, through, is_sum: true, cell: self.cell.plus(&other.cell) }
     }
 
@@ -169,15 +171,17 @@ impl Span {
             return self;
         }
 
-        let (Totals { p, n }, Cell { pr, nr, .. }) = (self.cell.totals(), self.cell);
+        let Totals { p, n } = self.cell.totals();
+        let Cell { pr, nr, .. } = self.cell;
         let inside = parts.iter().filter(|part| part.since >= self.since);
         let mut seen = inside.fold(Cell::default(), |all, part| all.plus(&part.cell));
         if last_sum.is_some() {
             // Both have all additions of these days, but the other counter may have dropped some that are reset.
-            (seen.pr, seen.nr) =
-                (p.saturating_sub(seen.p.saturating_sub(seen.pr)), n.saturating_sub(seen.n.saturating_sub(seen.nr)));
+            seen.pr = p.saturating_sub(seen.p.saturating_sub(seen.pr));
+            seen.nr = n.saturating_sub(seen.n.saturating_sub(seen.nr));
         }
-        (self.cell.pr, self.cell.nr) = (pr.max(seen.pr.min(p)), nr.max(seen.nr.min(n)));
+        self.cell.pr = pr.max(seen.pr.min(p));
+        self.cell.nr = nr.max(seen.nr.min(n));
         self
     }
 }
@@ -189,7 +193,8 @@ impl Cell {
         let add = |part: fn(&Self) -> u64| u128::from(part(self)) + u128::from(part(other));
         let live = [add(|cell| cell.p.saturating_sub(cell.pr)), add(|cell| cell.n.saturating_sub(cell.nr))];
         let common = live[0].min(live[1]) >> 63 << 63;
-        let [pr, nr] = [add(|cell| cell.pr), add(|cell| cell.nr)].map(|reset| (reset % (1 << 63)) as u64);
+        let pr = (add(|cell| cell.pr) % (1 << 63)) as u64;
+        let nr = (add(|cell| cell.nr) % (1 << 63)) as u64;
         let total = |reset: u64, live: u128| u64::try_from(u128::from(reset) + live - common).unwrap_or(u64::MAX);
         Self { p: total(pr, live[0]), n: total(nr, live[1]), pr, nr, date: self.live_date().max(other.live_date()) }
     }
@@ -275,7 +280,8 @@ mod tests {
     #[test]
     fn a_reset_is_exact_if_its_replica_has_dropped_cells_that_another_one_has_summed() {
         for gap in [1, 2] {
-            let (read, later) = (cell(2 + gap, 7, 0, 0), cell(3 + gap, 100, 0, 0));
+            let read = cell(2 + gap, 7, 0, 0);
+            let later = cell(3 + gap, 100, 0, 0);
             let reset = Counter::from_cells([cell(2, 5, 0, 5), read].into_iter()).purged(Day(2)).floors();
             let other = Counter::from_cells([cell(2, 5, 0, 5), read, later].into_iter()).purged(Day(9));
             assert_eq!(other.merged_around_sums(&reset).value(), 100);
@@ -292,7 +298,8 @@ mod tests {
     #[test]
     fn a_counter_that_is_used_now_and_then_does_not_grow() {
         let all = Counter::from_cells((1..=100).map(|week| cell(7 * week, 3, 0, 0)));
-        let (early, late) = (all.purged(Day(350)), all.purged(Day(700)));
+        let early = all.purged(Day(350));
+        let late = all.purged(Day(700));
         assert_eq!((late.len(), late.value()), (SUMS_MAX, 300));
         assert_eq!(early.purged(Day(700)), late);
         assert_eq!([early.merged_around_sums(&late), late.merged_around_sums(&early)], [late.clone(), late]);

@@ -53,7 +53,8 @@ fn writer(number: u16) -> Actor {
 }
 
 fn try_bind(number: u16, operation: &Operation, seen: &Object) -> Result<Object, BindError> {
-    let (actor, hlc) = (writer(number), seen.hlc_before(operation).next_write(NOW));
+    let actor = writer(number);
+    let hlc = seen.hlc_before(operation).next_write(NOW);
     let prev = seen.context.max(actor);
     bind(operation, &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None }, seen)
 }
@@ -140,7 +141,8 @@ fn a_put_replaces_the_other_types_that_its_writer_has_read_and_an_addition_does_
     let additions = [("f", insert(1)), ("f", add(1)), ("f.g", add(1)), ("f.g.h.i", Enable)].map(|part| patch(&[part]));
     let types = [&writes[..], &additions[..]].concat();
     for (old, new) in types.iter().flat_map(|old| types.iter().map(move |new| (old, new))).filter(|(a, b)| a != b) {
-        let (base, blind) = (delta(1, old, &Object::default()), delta(2, new, &Object::default()));
+        let base = delta(1, old, &Object::default());
+        let blind = delta(2, new, &Object::default());
         assert!(matches!(applied(&base, &blind), Err(ValidationError::WrongType { .. })), "{old:?} {new:?}");
         let after = applied(&base, &delta(2, new, &base)).ok().map(|after| shown(&after, Conflict::Lww));
         assert_eq!(after, writes.contains(new).then(|| shown(&blind, Conflict::Lww)), "{old:?} {new:?}");
@@ -310,9 +312,11 @@ fn a_delete_wins_over_a_patch_but_not_over_a_whole_write() {
 
 #[test]
 fn a_fragment_stays_until_all_its_writers_have_ended() {
-    let (docs, created) = (KeyspaceId(1).with_delete_wins(), state(&[whole(&[("a", put("1"))])]));
+    let docs = KeyspaceId(1).with_delete_wins();
+    let created = state(&[whole(&[("a", put("1"))])]);
     let early = delta(2, &patch(&[("b", put("2"))]), &created);
-    let [first, last] = [1, 2].map(|number| writer(number).last_day());
+    let first = writer(1).last_day();
+    let last = writer(2).last_day();
     assert!(early.is_tombstone_in(docs) && !early.is_gone_at(docs, first));
     assert!(early.is_gone_at(docs, last) && !early.is_gone_at(KeyspaceId(1), last));
 
@@ -353,7 +357,8 @@ fn an_offline_write_also_replaces_what_only_a_lagging_replica_has_in_its_fields(
 #[test]
 fn sweeps_keep_a_queue_small_and_drop_no_mark_that_hides_an_element() {
     let mut queue = state(&[whole(&[("q", put("[-1,-2]"))]), patch(&[("q", remove(-1))])]);
-    let (mut lagging, mut weights) = (Object::default(), Vec::new());
+    let mut lagging = Object::default();
+    let mut weights = Vec::new();
     for round in 0..8 {
         let removals: Vec<_> = (0..200).map(|n| ("q", remove(200 * round + n))).collect();
         let delta = delta(2, &patch(&removals), &queue);
@@ -370,7 +375,8 @@ fn sweeps_keep_a_queue_small_and_drop_no_mark_that_hides_an_element() {
 
 #[test]
 fn a_document_that_is_full_of_removed_counters_can_be_replaced_and_deleted() {
-    let (mut cart, limits) = (Object::default(), Limits { object_bytes_max: 256 << 10, ..Limits::default() });
+    let mut cart = Object::default();
+    let limits = Limits { object_bytes_max: 256 << 10, ..Limits::default() };
     for round in 0.. {
         let parts = (0..100).map(|n| (vec![format!("{round}-{n}")], add(1))).collect();
         cart.merge_into(&delta(1, &Operation::Patch(Patch::new(parts).unwrap()), &cart));

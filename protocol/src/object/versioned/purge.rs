@@ -23,7 +23,8 @@ impl Versioned {
     #[must_use]
     pub fn missing(horizon: Day) -> Self {
         let ballot = Epoch::floor(horizon).start();
-        let (version, dropped) = (Version(ballot.0), Stamp(ballot.0));
+        let version = Version(ballot.0);
+        let dropped = Stamp(ballot.0);
         let ledger = Ledger { version, dropped, records_dropped: dropped, ..Ledger::default() };
         Self { ballot, ledger, ..Self::default() }
     }
@@ -69,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_row_goes_when_the_floor_stands_for_all_that_it_has() {
-        let (stamp, promise) = (Stamp(8 * DAY_US), Epoch::floor(Day(8)).promise());
+        let stamp = Stamp(8 * DAY_US);
+        let promise = Epoch::floor(Day(8)).promise();
         let idempotency_key = IdempotencyKey { slot: 1, stamp };
         let result = StoredResult { idempotency_key, digest: 0, outcome: Err(Unmet::Absent) };
         let record = |state| TransactionRecord { idempotency_key, digest: 0, state };

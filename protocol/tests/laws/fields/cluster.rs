@@ -45,7 +45,8 @@ impl Cluster {
             Mode::Siblings => Conflict::Siblings,
         };
         let (log, deltas, minters, last_dates) = Default::default();
-        let (now, replicas) = (WallTime(100 * WallTime::DAY_MS + 1_000), std::array::from_fn(|_| Twin::new(mode)));
+        let now = WallTime(100 * WallTime::DAY_MS + 1_000);
+        let replicas = std::array::from_fn(|_| Twin::new(mode));
         Self { conflict, now, horizon: Day::NONE, replicas, log, mode, deltas, minters, last_dates, changes_count: 0 }
     }
 
@@ -60,7 +61,9 @@ impl Cluster {
 
     /// Lets an online client read a replica, or not, and write to it.
     pub(super) fn write(&mut self, at: usize, dice: &mut Dice) -> Result<(), TestCaseError> {
-        let (client, request, replica) = (dice.below(3), dice.request(), &self.replicas[at]);
+        let client = dice.below(3);
+        let request = dice.request();
+        let replica = &self.replicas[at];
         // What an addition replaces depends on what its writer is shown, which is not defined in a gap.
         let adds = request.parts().iter().any(|(_, change)| matches!(change, Change::Add(_) | Change::Append(_)));
         let has_read = !(adds && (replica.has_gaps() || dice.below(4) == 0));
@@ -68,7 +71,8 @@ impl Cluster {
         let dated = self.date(client, request, after, dice.lifetime_ms());
         self.note(format_args!("replica {at} validates that; has read: {has_read}"));
 
-        let (session, replica) = (self.session(client), &self.replicas[at]);
+        let session = self.session(client);
+        let replica = &self.replicas[at];
         let delta = self.bind(session, &dated, has_read.then_some(replica), None)?;
         let is_accepted = replica.object.check_target(&dated.operation(self.conflict), self.conflict, self.now).is_ok()
             && self.accepts(at, &delta.object, has_read);
@@ -109,8 +113,10 @@ impl Cluster {
         seen: Option<&Twin>,
         found: Option<&History>,
     ) -> Result<Twin, TestCaseError> {
-        let (operation, nothing) = (dated.operation(self.conflict), Twin::new(self.mode));
-        let (mint, observed) = (self.mint(actor, &operation, dated.date), seen.unwrap_or(&nothing));
+        let operation = dated.operation(self.conflict);
+        let nothing = Twin::new(self.mode);
+        let mint = self.mint(actor, &operation, dated.date);
+        let observed = seen.unwrap_or(&nothing);
         let totals = Vec::from_iter(self.totals(actor, &operation).into_values());
         let object = bind_with_totals(&operation, &mint, &observed.object, &totals)?;
 
@@ -148,7 +154,8 @@ impl Cluster {
         let delta = Twin { has: self.next_change(), object: Object::decode_delta(&delta.object.encode())?, ..delta };
         self.note(format_args!("accepted as delta {}", delta.has.ilog2()));
         let operation = dated.operation(self.conflict);
-        let (totals, earlier) = (self.totals(actor, &operation), History::new(self.mode));
+        let totals = self.totals(actor, &operation);
+        let earlier = History::new(self.mode);
         let minter = self.minters.entry(actor).or_insert(Minter { last_dot: 0, totals: BTreeMap::new(), earlier });
         minter.last_dot += operation.dots_count();
         minter.totals.extend(totals);

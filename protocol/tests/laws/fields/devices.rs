@@ -67,7 +67,8 @@ impl Device {
     }
 
     fn bind(&self, cluster: &Cluster, actor: Actor, dated: &Dated, found: &Twin) -> Result<Twin, TestCaseError> {
-        let (operation, nothing) = (&dated.operation(cluster.conflict), Object::default());
+        let operation = &dated.operation(cluster.conflict);
+        let nothing = Object::default();
         let (seen, changes) = match &self.copy {
             Some(copy) if cluster.conflict.is_lww() => (&copy.object, copy.object.changes(operation, dated.made_at)),
             Some(copy) => (&copy.object, Vec::new()),

@@ -89,7 +89,8 @@ impl Dice {
         let mut parts: Vec<(Path, Change)> = Vec::new();
         for _ in 0..self.pick(&[1, 1, 2, 3]) {
             let name = if self.below(3) == 0 { self.pick(&PATHS) } else { self.busy };
-            let (path, change) = (path(name), self.change(name));
+            let path = path(name);
+            let change = self.change(name);
             let fits = |(other_path, other): &(Path, Change)| match (&change, other) {
                 (Change::Append(a) | Change::Remove(a), Change::Append(b) | Change::Remove(b))
                     if path == *other_path =>

@@ -46,7 +46,9 @@ impl Bank {
 
     /// Makes random calls until the work is over: one for each `interval` operations of the workers, at most.
     pub(super) async fn call_randomly(&self, client: Client, seed: u64, work: &Work, interval: u64) {
-        let (teller, mut dice, mut waited) = (Teller::new(client).await, Dice::new(seed), 0_u64);
+        let teller = Teller::new(client).await;
+        let mut dice = Dice::new(seed);
+        let mut waited = 0_u64;
         while work.goes_on().await {
             waited += 1;
             if !waited.is_multiple_of(interval) {
@@ -63,7 +65,9 @@ impl Bank {
 
     /// Finds the outcomes of the failed calls, and takes a last snapshot. Returns the broken promises.
     pub(super) async fn close(&self, client: &Client) -> Vec<String> {
-        let (teller, mut calls, mut findings) = (Teller::new(client.clone()).await, Vec::new(), Vec::new());
+        let teller = Teller::new(client.clone()).await;
+        let mut calls = Vec::new();
+        let mut findings = Vec::new();
         for call in self.calls.take() {
             match &call.error {
                 None => calls.push(call),
@@ -131,7 +135,8 @@ impl Teller {
 
     async fn call(&self, dice: &mut Dice, call: &mut BankCall) -> Result<(), Error> {
         let chosen: Vec<usize> = dice.shuffled((0..ACCOUNTS_COUNT).collect());
-        let (first, amount) = (&self.accounts[chosen[0]], dice.between(1, 999) as i64);
+        let first = &self.accounts[chosen[0]];
+        let amount = dice.between(1, 999) as i64;
         let balance = match dice.index(8) {
             0..=1 => return self.transfer(&chosen, amount, call).await,
             2..=3 => return self.transfer_by_versions(&chosen[..3], amount, call).await,
@@ -139,13 +144,15 @@ impl Teller {
             6 => first.add(0, ..).await?,
             _ => first.read().await?.value()?.unwrap_or(0),
         };
-        (call.kind, call.seen) = ("calls on one account", vec![(chosen[0], balance)]);
+        call.kind = "calls on one account";
+        call.seen = vec![(chosen[0], balance)];
         Ok(())
     }
 
     /// Transfers from the first account to the second one, by additions.
     async fn transfer(&self, chosen: &[usize], amount: i64, call: &mut BankCall) -> Result<(), Error> {
-        (call.kind, call.added) = ("transfers by additions", vec![(chosen[0], -amount), (chosen[1], amount)]);
+        call.kind = "transfers by additions";
+        call.added = vec![(chosen[0], -amount), (chosen[1], amount)];
         let mut actions: Vec<_> =
             call.added.iter().map(|&(account, by)| Action::add(&self.accounts[account], by, BALANCE_MIN..)).collect();
         actions.push(Action::add(&self.receipt(call.receipt).await?, 1, ..CLOSED));
@@ -155,7 +162,9 @@ impl Teller {
             && let [RefusedAction { index: 0, unmet: Unmet::TooLittle { number }, .. }] = refused[..]
             && number - amount < BALANCE_MIN
         {
-            (call.kind, call.seen, call.added) = ("transfers refused", vec![(chosen[0], number)], Vec::new());
+            call.kind = "transfers refused";
+            call.seen = vec![(chosen[0], number)];
+            call.added = Vec::new();
             return Ok(());
         }
         call.seen = call
@@ -169,7 +178,8 @@ impl Teller {
 
     /// Does the same by reads and puts. The third account is only read.
     async fn transfer_by_versions(&self, chosen: &[usize], amount: i64, call: &mut BankCall) -> Result<(), Error> {
-        (call.kind, call.added) = ("transfers by versions", vec![(chosen[0], -amount), (chosen[1], amount)]);
+        call.kind = "transfers by versions";
+        call.added = vec![(chosen[0], -amount), (chosen[1], amount)];
         let receipt = self.receipt(call.receipt).await?;
         let transfer = self.client.transaction(async |tx| {
             call.seen.clear();

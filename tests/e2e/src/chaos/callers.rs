@@ -25,7 +25,8 @@ impl SharedCalls {
 
     /// Makes random calls until the work is over: one for each operation of the workers, at most.
     pub(super) async fn call_randomly(&self, client: Client, seed: u64, work: &Work) {
-        let (keyspace, mut dice) = (client.keyspace(KEYSPACE).await.unwrap(), Dice::new(seed));
+        let keyspace = client.keyspace(KEYSPACE).await.unwrap();
+        let mut dice = Dice::new(seed);
         while work.goes_on().await {
             let (number, call) = self.calls.lock().unwrap().begin(&mut dice, self.now());
             if let Err(error) = self.make(&keyspace, number, call).await {
@@ -36,8 +37,8 @@ impl SharedCalls {
 
     /// Reads every key until there is a response.
     pub(super) async fn read_all(&self, client: &Client) {
-        let (keyspace, keys_count) =
-            (client.keyspace(KEYSPACE).await.unwrap(), self.calls.lock().unwrap().keys_count());
+        let keyspace = client.keyspace(KEYSPACE).await.unwrap();
+        let keys_count = self.calls.lock().unwrap().keys_count();
         for key in 0..keys_count {
             let (number, call) = self.calls.lock().unwrap().begin_read(key, self.now());
             while let Err(error) = self.make(&keyspace, number, call.clone()).await {

@@ -115,7 +115,8 @@ impl History {
         let WriteId(place, index) = id;
         let ended = self.now();
         let write = &mut self.places.get_mut(&place).expect("it was begun").writes[index];
-        (write.ended, write.fate) = (ended, fate);
+        write.ended = ended;
+        write.fate = fate;
     }
 
     /// Records the result of a read that began at this moment.
@@ -204,7 +205,8 @@ impl Told {
             let with = sums.iter().map(|sum| sum + by).collect();
             sums = if write.happened_before(read) { with } else { &sums | &with };
         }
-        let (least, most) = (sums.first().expect("it is never empty"), sums.last().expect("it is never empty"));
+        let least = sums.first().expect("it is never empty");
+        let most = sums.last().expect("it is never empty");
         let what = || format!("the sum is {shown}, though the acknowledged writes allow only {least} to {most}");
         (!sums.contains(&shown)).then(|| (shown, what()))
     }

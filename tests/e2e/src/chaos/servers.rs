@@ -70,7 +70,8 @@ impl Servers {
             }
             println!("no token yet: {}", String::from_utf8_lossy(&done.stderr).trim());
         };
-        let (links, faults) = (Links::default(), Vec::new());
+        let links = Links::default();
+        let faults = Vec::new();
         Self { directory, _ports: ports, addresses, links, faults, processes, pipes, programs, url, token }
     }
 

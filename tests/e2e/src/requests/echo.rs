@@ -41,7 +41,8 @@ impl Echo {
     /// Sends `count` messages, with at most `in_flight` in-flight ones.
     pub(super) async fn run(&mut self, in_flight: u64, count: u64) -> Outcome<()> {
         let message_bytes = VALUE_BYTES as u64;
-        let (mut sent, mut received_bytes) = (0, 0);
+        let mut sent = 0;
+        let mut received_bytes = 0;
         while received_bytes < count * message_bytes {
             let due = count.min(received_bytes / message_bytes + in_flight);
             self.send.write_all(&vec![0; ((due - sent) * message_bytes) as usize]).await?;

@@ -35,8 +35,10 @@ async fn app(client: &Client) -> Keyspace {
 #[tokio::test]
 async fn values_of_every_type_are_the_same_through_another_node() {
     let (cluster, _) = start().await;
-    let (here, there) = (cluster.client_of(0).await.unwrap(), cluster.client_of(2).await.unwrap());
-    let (ours, theirs) = (app(&here).await.collection("c").unwrap(), app(&there).await.collection("c").unwrap());
+    let here = cluster.client_of(0).await.unwrap();
+    let there = cluster.client_of(2).await.unwrap();
+    let ours = app(&here).await.collection("c").unwrap();
+    let theirs = app(&there).await.collection("c").unwrap();
 
     ours.register("topic").unwrap().update(|_: Vec<String>| "fish".into()).await.unwrap();
     let topic = theirs.register("topic").unwrap();
@@ -62,7 +64,8 @@ async fn values_of_every_type_are_the_same_through_another_node() {
     theirs.flag("on").unwrap().disable().await.unwrap();
     assert!(!ours.flag("on").unwrap().read().await.unwrap());
 
-    let (map, same_map) = (ours.map("user").unwrap(), theirs.map("user").unwrap());
+    let map = ours.map("user").unwrap();
+    let same_map = theirs.map("user").unwrap();
     map.register("name").update(|_: Vec<String>| "Ada".into()).await.unwrap();
     map.map("stats").counter("visits").add(3).await.unwrap();
     same_map.map("stats").counter("visits").add(4).await.unwrap();
@@ -148,7 +151,8 @@ async fn a_scan_returns_every_row_once_and_a_collection_in_order() {
 async fn a_batch_returns_one_result_per_operation() {
     let (_cluster, client) = start().await;
     let users = app(&client).await.collection("users").unwrap();
-    let (hits, name) = (users.key("hits").unwrap(), users.key("name").unwrap());
+    let hits = users.key("hits").unwrap();
+    let name = users.key("name").unwrap();
     name.register().add_sibling("Ada").await.unwrap();
 
     let mut batch = client.batch();
@@ -181,7 +185,8 @@ async fn operations_of_a_batch_share_the_object_that_they_are_based_on() {
     }
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
 
-    let (snapshot, mut batch) = (key.read().await.unwrap(), client.batch());
+    let snapshot = key.read().await.unwrap();
+    let mut batch = client.batch();
     let fill = || {
         for operation in elements {
             batch.operate_on(&key, &snapshot, operation);
@@ -247,7 +252,8 @@ async fn each_kind_of_error_has_its_own_code() {
     let taken = client.create_keyspace("app", spec(KeyspaceLayout::Key, Conflict::Lww)).await;
     assert_eq!(code(taken), "keyspace_exists");
     let users = app(&client).await.collection("users").unwrap();
-    let (one, two) = (users.key("one").unwrap(), users.key("two").unwrap());
+    let one = users.key("one").unwrap();
+    let two = users.key("two").unwrap();
     let written = one.register().add_sibling("x").await.unwrap();
     assert_eq!(code(two.consistent_with(&written.context).read().await), "context_mismatch");
     assert_eq!(code(one.r(4).read().await), "too_few_nodes");
@@ -325,7 +331,8 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
 async fn a_batch_writes_documents_and_one_that_is_put_back_keeps_later_additions() {
     let (_cluster, client) = start().await;
     let cache = client.keyspace("cache").await.unwrap();
-    let [one, other] = ["a", "b"].map(|key| cache.document(key).unwrap());
+    let one = cache.document("a").unwrap();
+    let other = cache.document("b").unwrap();
     let mut batch = client.batch();
     batch.put(&one, &json!({ "id": u64::MAX, "votes": 1 })).unwrap();
     batch.patch(&other, Patch::new().put("id", &(u64::MAX - 1)).put("to", &json!({ "city": "Turin" }))).unwrap();

@@ -29,7 +29,8 @@ async fn concurrent_updates_and_additions_through_all_nodes_count_once() {
 
     let sales = join_all((0..3).map(async |node| {
         let all = all(&cluster.client_of(node).await.unwrap()).await;
-        let (list, stock) = (all.versioned("list").unwrap(), all.versioned("stock").unwrap());
+        let list = all.versioned("list").unwrap();
+        let stock = all.versioned("stock").unwrap();
         list.update(|nodes: Option<Vec<usize>>| [nodes.unwrap_or_default(), vec![node]].concat()).await.unwrap();
         join_all((0..30).map(|_| stock.add(-1, 0..))).await
     }));
@@ -92,7 +93,9 @@ async fn writes_that_merge_are_refused() {
 async fn a_transaction_runs_again_if_a_key_that_it_has_read_changes() {
     let (cluster, all) = start().await;
     let client = cluster.client().await.unwrap();
-    let [price, stock, order] = ["price", "stock", "order"].map(|name| all.versioned(name).unwrap());
+    let price = all.versioned("price").unwrap();
+    let stock = all.versioned("stock").unwrap();
+    let order = all.versioned("order").unwrap();
     client.commit([Action::put(&price, &10).unwrap(), Action::add(&stock, 1, ..)]).await.unwrap();
 
     // The price changes between two reads, and in the next run before the commit.

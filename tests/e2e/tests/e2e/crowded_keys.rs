@@ -12,7 +12,8 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     limits.disk.wal_segment_bytes = 1 << 20;
     limits.disk.reserve_bytes = 1 << 20;
     let cluster = Cluster::start_with(3, limits).await.unwrap();
-    let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
+    let first = cluster.client().await.unwrap();
+    let second = cluster.client().await.unwrap();
     let spec = KeyspaceSpec { class: ReplicationClass::new(3, 0, 3), ..USUAL };
     first.create_keyspace("app", spec).await.unwrap();
     let early = first.keyspace("app").await.unwrap().key("likes").unwrap();

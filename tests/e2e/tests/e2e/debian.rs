@@ -130,9 +130,11 @@ fn records(file: &Path) -> Records {
 
 #[test]
 fn debians_package_list_survives_imports_and_a_killed_node() {
-    let (ports, percent) = (Ports::reserve(), tier::count("percent of the packages", [10, 10, 100]));
+    let ports = Ports::reserve();
+    let percent = tier::count("percent of the packages", [10, 10, 100]);
     let dev = Dev::start(ports.base);
-    let (plain, collected) = (dev.path("plain.ndjson"), dev.path("collection.ndjson"));
+    let plain = dev.path("plain.ndjson");
+    let collected = dev.path("collection.ndjson");
     let keys = packages(&["--plain"], percent, &plain);
     let rows = packages(&["--collection", "packages"], percent, &collected);
     assert!(keys.len() >= 500 * percent && keys.len() == rows.len());

@@ -76,7 +76,8 @@ type Written = Option<EventId>;
 impl Reader<'_> {
     /// Returns the object at `path`, given the events below it.
     fn object(&mut self, path: &[String], events: &[&Event]) -> (Written, BTreeMap<String, Json>) {
-        let (mut latest, mut fields) = (None, BTreeMap::new());
+        let mut latest = None;
+        let mut fields = BTreeMap::new();
         for name in BTreeSet::from_iter(events.iter().map(|event| &event.path[path.len()])) {
             let inside = events.iter().copied().filter(|event| event.path[path.len()] == *name).collect();
             let (written, values) = self.values(&child(path, name), inside);

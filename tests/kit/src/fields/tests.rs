@@ -73,7 +73,8 @@ fn one_writer_sees_plain_json() {
     for number in 0..requests.len().pow(length) {
         let sequence =
             Vec::from_iter((0..length).map(|at| &requests[number / requests.len().pow(at) % requests.len()]));
-        let (mut history, mut plain) = (History::new(Mode::ALL[number % 3]), Plain::default());
+        let mut history = History::new(Mode::ALL[number % 3]);
+        let mut plain = Plain::default();
         for (date, request) in (1..).zip([&request("put")].into_iter().chain(sequence.clone())) {
             let next = plain.after(request);
             assert_eq!(history.refusal(request, date).is_some(), next.is_none(), "{sequence:?}");
@@ -92,11 +93,13 @@ fn one_writer_sees_plain_json() {
 #[track_caller]
 fn check(script: &str, expected: [&str; 3]) {
     let shown = Mode::ALL.map(|mode| {
-        let (mut all, mut copy) = (History::new(mode), History::new(mode));
+        let mut all = History::new(mode);
+        let mut copy = History::new(mode);
         let mut steps = Vec::from_iter((0..).zip(script.split(", ")));
         steps.sort_by_key(|(_, step)| step.starts_with("offline") || step.starts_with("copyless"));
         for (date, step) in steps {
-            let (online, away) = (writer(date, &all), Writer { actor: 1, ..writer(date, &copy) });
+            let online = writer(date, &all);
+            let away = Writer { actor: 1, ..writer(date, &copy) };
             let (writer, step) = match step.split_once(' ') {
                 Some(("racing", step)) => (away, step),
                 Some(("offline", step)) => (Writer { found: Some(&all), ..away }, step),

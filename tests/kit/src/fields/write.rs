@@ -61,7 +61,8 @@ impl Writer<'_> {
 
     /// Does the same as `bind` for an online request whose additions have its lifetime, too (rule 5).
     pub fn bind_with_expiry_marks(&self, request: &Request, earlier: &History) -> History {
-        let (mut delta, parts) = (self.bind(request, earlier), request.parts());
+        let mut delta = self.bind(request, earlier);
+        let parts = request.parts();
         for (part, (path, change)) in (parts.len() + 1..).zip(parts) {
             let (Change::Add(_) | Change::Append(_), Some(expires_at)) = (change, self.expires_at) else { continue };
             if let Some(field) = self.seen.map(|seen| seen.field(&path)) {
@@ -127,7 +128,8 @@ impl History {
     fn changed_inside(&self, parent: &[String], written: &BTreeMap<String, Json>, now: u64) -> Vec<Path> {
         let held = self.live().filter_map(|event| event.path.strip_prefix(parent)?.first());
         let changed = BTreeSet::from_iter(held.chain(written.keys())).into_iter().flat_map(|name| {
-            let (path, value) = (child(parent, name), written.get(name));
+            let path = child(parent, name);
+            let value = written.get(name);
             match value.and_then(Json::fields) {
                 Some(fields) if self.show(&path, now).iter().all(|shown| shown.fields().is_some()) => {
                     self.changed_inside(&path, fields, now)

@@ -23,7 +23,8 @@ struct Arguments {
 
 fn main() -> io::Result<ExitCode> {
     let Arguments { seed, count, consistent } = Arguments::parse();
-    let (mut out, mut broken_count) = (io::stdout().lock(), 0);
+    let mut out = io::stdout().lock();
+    let mut broken_count = 0;
     for seed in seed..seed + count {
         let findings = if consistent { conditional::model::run(seed, None) } else { days::model::run(seed, None) };
         if let Some(finding) = findings.first() {

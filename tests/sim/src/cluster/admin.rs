@@ -68,7 +68,8 @@ impl Sim {
             let (name, mut spec) = self.scenario.keyspaces[self.history.spaces.len()].clone();
             if let Some(info) = self.make(&name, spec) {
                 // The node completes the class.
-                (spec.class.area, spec.class.is_spread) = (info.spec.class.area, info.spec.class.is_spread);
+                spec.class.area = info.spec.class.area;
+                spec.class.is_spread = info.spec.class.is_spread;
                 if info.spec != spec {
                     self.world.find("keyspaces", format!("`{name}` was made otherwise than asked"));
                 }

@@ -118,7 +118,8 @@ impl Sim {
         number: u32,
         skew_ms: i64,
     ) -> Result<(), RequestError> {
-        let (operation, observed) = (put(number), &Observed::default());
+        let operation = put(number);
+        let observed = &Observed::default();
         let intent = Intent { place, spec: &LWW, operation: &operation, observed, w: None, quorum: None, level: None };
         self.write_as_visitor(node, &intent, skew_ms).map(drop)
     }

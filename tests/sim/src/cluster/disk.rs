@@ -343,7 +343,8 @@ impl Change {
         match self {
             Self::SetLen(len) => set_len(bytes, index(*len)),
             Self::Write { offset, bytes: written } => {
-                let (from, to) = (index(*offset), index(*offset) + written.len());
+                let from = index(*offset);
+                let to = index(*offset) + written.len();
                 if bytes.len() < to {
                     set_len(bytes, to);
                 }

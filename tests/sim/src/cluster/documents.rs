@@ -53,7 +53,8 @@ impl Scenario {
         for (_, spec) in &mut self.keyspaces {
             let quorum = spec.quorum();
             let conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
-            (spec.kind, spec.ttl_s) = (KeyspaceKind::Merging { conflict, quorum, ttl_max_s: None }, None);
+            spec.kind = KeyspaceKind::Merging { conflict, quorum, ttl_max_s: None };
+            spec.ttl_s = None;
         }
         for (_, spec) in self.keyspaces.iter_mut().take(if is_consistent { 2 } else { 0 }) {
             *spec = KeyspaceSpec { layout: spec.layout, ..CONSISTENT };
@@ -65,8 +66,10 @@ impl Scenario {
         }
         // A second process would take the place of an original that is cut off.
         for _ in 0..if self.duplicates.is_empty() { 3 } else { 0 } {
-            let (node, from) = (dice.index(self.nodes), dice.millis((0, WORK.as_millis() as u64)));
-            let (links, until) = (self.draw_split(dice, node), from + dice.millis((300, 2_000)));
+            let node = dice.index(self.nodes);
+            let from = dice.millis((0, WORK.as_millis() as u64));
+            let links = self.draw_split(dice, node);
+            let until = from + dice.millis((300, 2_000));
             self.script.extend([(from, Act::Stop(links.clone())), (until, Act::Free(links))]);
             self.script.extend([(from, Act::Hush(node, Talk::Handoff)), (until + WORK / 4, Act::Hear(node))]);
         }
@@ -128,7 +131,8 @@ impl Sim {
     }
 
     fn draw_document(&mut self, index: usize) -> Document {
-        let (collection, dice) = (COLLECTIONS[index % COLLECTIONS.len()], &mut self.world.dice);
+        let collection = COLLECTIONS[index % COLLECTIONS.len()];
+        let dice = &mut self.world.dice;
         let space = &self.history.spaces[usize::from(collection.is_empty())];
         let form = dice.pick(&[Form::Plain, Form::Register, Form::Register, Form::Counter, Form::Set]);
         Document {
@@ -205,7 +209,8 @@ impl Application<'_> {
         if dice.percent(50) {
             self.latest = dice.index(self.documents.len());
         }
-        let (index, document) = (self.latest, &self.documents[self.latest]);
+        let index = self.latest;
+        let document = &self.documents[self.latest];
         match if self.sessions.is_empty() { 0 } else { dice.index(100) } {
             0..=5 => self.post(ClientMessage::Hello, Awaited::Session),
             6..=9 => self.change_index(),
@@ -236,7 +241,8 @@ impl Application<'_> {
 
     /// Returns whether such pages must succeed in the end. Each horizon makes a page begin again, so it must fit into a day.
     fn must_read_keyspaces(&self) -> bool {
-        let (storage, day_ms) = (&self.sim.scenario.storage, self.sim.scenario.tombstone_gc.day_ms);
+        let storage = &self.sim.scenario.storage;
+        let day_ms = self.sim.scenario.tombstone_gc.day_ms;
         let lookup_us = storage.read_us.1 / 2 + storage.done_us.1 / 2;
         self.searches_keyspaces() && lookup_us * u64::from(PARTITIONS_COUNT) < day_ms as u64 * 1_000
     }
@@ -288,7 +294,8 @@ impl Application<'_> {
                 // With regions, an index of merged values serves only `local` queries.
                 let level = (attempt % 2 == 1 && !self.sim.scenario.regions.is_empty()).then_some(Level::Local);
                 let filter = Filter::served_by(&mut self.sim.world.dice, &paths);
-                let (scan, number) = (Scan { level, ..scan.clone() }, self.searches.len());
+                let scan = Scan { level, ..scan.clone() };
+                let number = self.searches.len();
                 self.searches.push(Search { scan, filter, counts: false, pages: Vec::new() });
                 self.post(ClientMessage::Hello, Awaited::Session);
                 self.ask(number);
@@ -415,7 +422,8 @@ impl Application<'_> {
 
     /// Counts what a page has met, so that tests can check the reach of their histories. No checker uses this.
     fn count_circumstances(&mut self, search: usize, page: &Page) {
-        let (world, search) = (&mut self.sim.world, &self.searches[search]);
+        let world = &mut self.sim.world;
+        let search = &self.searches[search];
         if search.pages.last().is_some_and(|(_, before)| before.index.is_some() != page.index.is_some()) {
             world.count("cursors between index and scan");
         }

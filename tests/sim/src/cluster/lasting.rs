@@ -73,7 +73,8 @@ impl Sim {
     /// Begins the fault. Returns whether the third node can no longer take part in any response.
     fn take_away(&mut self, third: usize) -> bool {
         let nodes = [0, 1, 2];
-        let (to, from) = (nodes.map(|node| (node, third)), nodes.map(|node| (third, node)));
+        let to = nodes.map(|node| (node, third));
+        let from = nodes.map(|node| (third, node));
         let (what, act) = match self.world.dice.index(6) {
             0 => ("third dead", Act::Lose(third)),
             1 => ("third apart", Act::Stop([to, from].concat())),

@@ -16,7 +16,8 @@ use super::scenario::{FaultKind, NetworkProfile, Scenario};
 impl Scenario {
     /// Adds these faults to the scenario.
     pub fn mix(&mut self, dice: &mut Dice) {
-        let (grows, loses) = (dice.percent(60), dice.percent(60));
+        let grows = dice.percent(60);
+        let loses = dice.percent(60);
         self.nodes = if grows { dice.pick(&[3, 3, 4, 5]) } else { self.nodes.max(3) };
         self.rots = dice.percent(25);
         let with_one_write = if loses || self.rots { (3, 0, 0) } else { (3, 3, 1) };
@@ -62,7 +63,8 @@ impl Scenario {
 
         // Most walks take several pages and cuts, although there are few keys.
         if self.seed % 5 != 4 {
-            (self.repair.cut_ranges_max, self.repair.page_bytes_max) = (3, 300);
+            self.repair.cut_ranges_max = 3;
+            self.repair.page_bytes_max = 300;
         }
     }
 

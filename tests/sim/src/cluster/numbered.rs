@@ -111,7 +111,8 @@ impl NumberedClients {
         let request = ClientRequest::Data(DataRequest::Numbered { operate, number });
         let call = Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
 
-        let (attempt, node) = (FIRST_ATTEMPT + self.attempts.len() as u64, world.dice.index(world.nodes()));
+        let attempt = FIRST_ATTEMPT + self.attempts.len() as u64;
+        let node = world.dice.index(world.nodes());
         self.attempts.insert(attempt, (at, index));
         world.send_request(at / 2, node, attempt, ClientMessage::Call(grant, call));
     }
@@ -125,7 +126,8 @@ impl NumberedClients {
 impl NumberedWriter {
     /// Chooses a place in the keyspace of the key `beside`, in a partition that no other client scans.
     fn new(history: &History, beside: usize, owner: Option<usize>) -> Self {
-        let (key, spec) = (&history.keys[beside], history.space_of(beside).spec);
+        let key = &history.keys[beside];
+        let spec = history.space_of(beside).spec;
         let place = |n: u8| {
             let name = bytes::Bytes::from(format!("numbered-{}-{n}", owner.map_or(0, |client| client + 1)));
             let collection = if key.place.collection.is_empty() { key.place.collection.clone() } else { name.clone() };
@@ -134,7 +136,8 @@ impl NumberedWriter {
         let partition = |place: &Place| place.partition(spec.class);
         let is_apart = |place: &Place| history.keys.iter().all(|key| partition(&key.place) != partition(place));
         let place = (0..u8::MAX).map(place).find(is_apart).expect("there are far more partitions than keys");
-        let (space, is_shared) = (key.space, owner.is_none());
+        let space = key.space;
+        let is_shared = owner.is_none();
         Self { space, spec, place, is_shared, session: None, writes: Vec::new(), acked_count: 0, last_error: None }
     }
 
@@ -182,7 +185,8 @@ impl Sim {
             let Some((_, got)) = self.read_patiently(get) else { return };
 
             let NumberedClients { writers, attempts } = &self.numbered;
-            let (writer, object) = (&writers[at], Object::decode(&got.object).expect("nodes send canonical objects"));
+            let writer = &writers[at];
+            let object = Object::decode(&got.object).expect("nodes send canonical objects");
             let view = object.view(writer.spec.conflict(), WallTime(0));
             let is_right = if writer.is_shared {
                 let adders = || writers.iter().filter(|writer| writer.is_shared);

@@ -374,7 +374,8 @@ fn loose_set(key: &Key, view: &View) -> Option<String> {
 /// Checks a counter for which some outcomes are unknown: its value must be between the least and the greatest
 /// possible sum.
 fn loose_counter(key: &Key, view: &View) -> Option<String> {
-    let (mut low, mut high) = (0, 0);
+    let mut low = 0;
+    let mut high = 0;
     for write in &key.writes {
         let by = write.operation.counter_by().unwrap_or(0);
         match write.fate {

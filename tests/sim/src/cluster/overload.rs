@@ -133,11 +133,16 @@ impl Figures {
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [alone, light, busy] = [&self.alone, &self.beside_light, &self.beside_busy]
-            .map(|phase| format!("{:>9.0} {:>4.0} %", phase.hostile.per_s, phase.idle * 100.0));
+        let columns = |phase: &Phase| format!("{:>9.0} {:>4.0} %", phase.hostile.per_s, phase.idle * 100.0);
+        let alone = columns(&self.alone);
+        let light = columns(&self.beside_light);
+        let busy = columns(&self.beside_busy);
         let Served { latency_median, latency_max, .. } = self.beside_light.honest;
-        let (median, max) = (latency_median.as_millis(), latency_max.as_millis());
-        let (name, honest, share) = (self.name, self.beside_busy.honest.per_s, self.share);
+        let median = latency_median.as_millis();
+        let max = latency_max.as_millis();
+        let name = self.name;
+        let honest = self.beside_busy.honest.per_s;
+        let share = self.share;
         write!(f, "{name:<17} {alone} | {light} {median:>10} {max:>8} | {busy} {honest:>9.0} {share:>9.2}")?;
         self.findings.iter().try_for_each(|finding| write!(f, "\nBROKEN {finding}"))
     }

@@ -244,7 +244,8 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mu
 
     let history = History::default();
     let admin = Admin::new(0);
-    let (clients, watchers) = (Vec::new(), Vec::new());
+    let clients = Vec::new();
+    let watchers = Vec::new();
     Sim {
         scenario,
         world,

@@ -52,7 +52,8 @@ pub fn add_past_silent_replicas() -> Adds {
     let (place, holders) = foreign_key(&mut sim, |key| Place { keyspace: made.id, collection: Bytes::new(), key });
     let mut adds = Adds { count: 0, failures: Vec::new(), longest: Duration::ZERO, shown: View::Absent };
     for silent in holders {
-        let (to, from) = ((COORDINATOR, silent), (silent, COORDINATOR));
+        let to = (COORDINATOR, silent);
+        let from = (silent, COORDINATOR);
         for (begin, end) in [
             (Act::Freeze(silent, Duration::from_secs(3)), None),
             (Act::Stop(vec![to, from]), Some(Act::Free(vec![to, from]))),

@@ -122,9 +122,12 @@ impl Story {
 
     /// Adapts a random scenario to the story: it gets the story's cluster, no other faults, and a calm network.
     pub(super) fn set(&self, scenario: &mut Scenario) {
-        (scenario.nodes, scenario.newcomers) = (self.nodes, self.newcomers);
-        (scenario.leavers, scenario.loser) = (self.leavers.to_vec(), self.loser);
-        (scenario.lasting_fault, scenario.rots) = (self.lasting_fault, self.rots);
+        scenario.nodes = self.nodes;
+        scenario.newcomers = self.newcomers;
+        scenario.leavers = self.leavers.to_vec();
+        scenario.loser = self.loser;
+        scenario.lasting_fault = self.lasting_fault;
+        scenario.rots = self.rots;
         let is_copied = self.steps.iter().any(|step| matches!(step, Step::Copy(_)));
         scenario.duplicates = self.loser.into_iter().filter(|_| is_copied).collect();
         scenario.faults.kinds.clear();
@@ -135,7 +138,8 @@ impl Story {
         scenario.scrub_period_s = if self.rots { 20 } else { 3_600 };
         let (n, r, w) = self.class;
         for (_, spec) in &mut scenario.keyspaces {
-            (spec.class, spec.kind) = (ReplicationClass::new(n, r, w), spec.with_quorum(self.quorum).kind);
+            spec.kind = spec.with_quorum(self.quorum).kind;
+            spec.class = ReplicationClass::new(n, r, w);
         }
     }
 }

@@ -23,7 +23,8 @@ impl Sim {
         self.world.count("expiring writes");
         let name = KeyspaceName::new(format!("expiring-{}", self.history.fresh_value())).expect("a name");
         let conflict = self.world.dice.pick(&[Conflict::Siblings, Conflict::Lww]);
-        let (first, kind) = (self.scenario.keyspaces[0].1, KeyspaceKind::merging(conflict));
+        let first = self.scenario.keyspaces[0].1;
+        let kind = KeyspaceKind::merging(conflict);
         let spec = KeyspaceSpec { kind, layout: KeyspaceLayout::Key, ..first }.with_quorum(first.quorum());
         let Some(info) = self.make(&name, spec) else { return };
 

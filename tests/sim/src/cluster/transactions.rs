@@ -31,7 +31,8 @@ impl Options {
         if self.transactions && !(self.mix || self.regions || self.days) {
             // A prime, because other settings follow the small divisors of the seed.
             let slot = seed % 101;
-            (self.regions, self.days) = (slot % 4 == 1, slot % 5 == 2);
+            self.regions = slot % 4 == 1;
+            self.days = slot % 5 == 2;
             self.workers |= slot % 11 == 3;
         }
         self.consistent |= self.transactions;
@@ -42,7 +43,8 @@ impl Options {
 impl Scenario {
     /// Draws a small cluster with the faults of the mix or of regions, and two consistent keyspaces.
     pub(super) fn of_transactions(seed: u64, dice: &mut Dice, options: Options) -> Self {
-        let (hosts_max, grows) = (dice.pick(&[4, 4, 4, 5]), dice.percent(40));
+        let hosts_max = dice.pick(&[4, 4, 4, 5]);
+        let grows = dice.percent(40);
         let mut scenario = loop {
             let mut drawn = Self::draw(seed, dice, None);
             if options.regions {
@@ -69,7 +71,8 @@ impl Scenario {
             // Only flushed rows can rot.
             scenario.storage.budget_bytes = 8 << 10;
         }
-        (scenario.limits, scenario.stores) = (Limits::default(), dice.pick(&[1, 1, 1, 2]));
+        scenario.limits = Limits::default();
+        scenario.stores = dice.pick(&[1, 1, 1, 2]);
         scenario.steps = options.steps.unwrap_or(CALLS_COUNT);
 
         // Bursts bring further faults. A cluster that never has a majority would test nothing.

@@ -59,7 +59,8 @@ pub(crate) fn is_linearizable(calls: &[Call]) -> bool {
         |call: &&Call| call.response.map_or(call.change.is_some(), |(_, response)| response != Response::Refused);
     let calls: Vec<&Call> = calls.iter().filter(matters).collect();
 
-    let (mut visited, mut open) = (BTreeSet::new(), vec![(0_u128, State::default())]);
+    let mut visited = BTreeSet::new();
+    let mut open = vec![(0_u128, State::default())];
     while let Some((done, state)) = open.pop() {
         let left = || calls.iter().enumerate().filter(|(at, _)| done & 1 << at == 0);
         let Some(first_end) = left().filter_map(|(_, call)| Some(call.response?.0)).min() else { return true };
@@ -121,7 +122,8 @@ impl State {
     }
 
     fn refusal(&self, change: &Change, fence: Option<Version>) -> Option<Unmet> {
-        let (version, number) = (self.version.least, self.number.unwrap_or(0));
+        let version = self.version.least;
+        let number = self.number.unwrap_or(0);
         let check = |condition| match (condition, self.number) {
             (Condition::Absent, Some(_)) => Some(Unmet::Exists { version }),
             (Condition::Present | Condition::Version(_), None) => Some(Unmet::Absent),

@@ -157,8 +157,10 @@ impl Model {
     fn happen(&mut self, event: Event) {
         match event {
             Event::Propose { node, attempt, proposal } => {
-                let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
-                let (tenant, may_only_remove) = (Tenant::of(attempt % 3), self.dice.percent(3));
+                let deadline = self.now + DEADLINE;
+                let partition = proposal.place.partition(USUAL.class);
+                let tenant = Tenant::of(attempt % 3);
+                let may_only_remove = self.dice.percent(3);
                 let request = ProposalRequest { from: attempt, deadline, partition, tenant, may_only_remove, proposal };
                 self.feed(node, ProposerInput::Proposed(request));
             }
@@ -216,7 +218,8 @@ impl Model {
         if let Some((delta, _)) = delta {
             self.merge(node, place.clone(), &delta);
             if self.dice.percent(30) {
-                let (to, row) = (self.dice.index(NODES_COUNT), self.nodes[node].rows[place].clone().into());
+                let to = self.dice.index(NODES_COUNT);
+                let row = self.nodes[node].rows[place].clone().into();
                 self.send(Event::Copy { to, place: place.clone(), row });
             }
             // A copy is most dangerous between a promise and the accept that follows it.

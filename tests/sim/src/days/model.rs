@@ -40,9 +40,12 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Vec<String> {
     let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
     let kind = dice.pick(&Kind::ALL);
     let mut users = Users::new(vec![Key::new(place, spec, kind)]);
-    let (user_percent, day_percent) = (dice.pick(&[20, 40, 60]), dice.pick(&[15, 40]));
+    let user_percent = dice.pick(&[20, 40, 60]);
+    let day_percent = dice.pick(&[15, 40]);
     let calendar = Calendar { today: Day(20_000), ..Calendar::default() };
-    let (replicas, late, has_counters) = (Default::default(), Vec::new(), matches!(kind, Kind::Counter | Kind::Map));
+    let replicas = Default::default();
+    let late = Vec::new();
+    let has_counters = matches!(kind, Kind::Counter | Kind::Map);
     let mut model = Model { dice, mutant, calendar, replicas, late, last_dot: 0, has_counters };
 
     for _ in 0..STEPS {
@@ -235,7 +238,8 @@ impl Cluster for Model {
             return Outcome::Expired;
         }
         let [first, _] = self.quorum();
-        let (row, horizon) = (&self.replicas[first].row, self.calendar.horizon);
+        let row = &self.replicas[first].row;
+        let horizon = self.calendar.horizon;
         let is_validated = floors_known(row, &delta, horizon) && !row.is_sum_split_by(&delta, horizon);
         if is_validated { self.replicate(first, &delta) } else { Outcome::Unknown }
     }

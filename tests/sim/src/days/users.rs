@@ -135,7 +135,8 @@ impl Users {
         let next = last.map(|write| (write.grant, write.number + 1));
         let Some((grant, number)) = next.or_else(|| Some((cluster.session()?, 1))) else { return };
 
-        let (place, operation) = (self.keys[key].place.clone(), change.operation.clone());
+        let place = self.keys[key].place.clone();
+        let operation = change.operation.clone();
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
         let operate = Operate { place, operation, context, w, quorum, level: None };
@@ -160,7 +161,9 @@ impl Users {
         }
         let Some(session) = slot else { return };
         let key = &mut self.keys[index];
-        let (place, spec, operation) = (&key.place, &key.spec, &change.operation);
+        let place = &key.place;
+        let spec = &key.spec;
+        let operation = &change.operation;
         let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
         let intent = Intent { place, spec, operation, observed, w, quorum, level: None };
         let Ok(bound) = session.bind(cluster.now(), &intent) else { return *slot = None };

@@ -142,8 +142,9 @@ impl Ledger {
     pub(super) fn reach(&self, op: usize, history: History) -> Reach {
         let fact = &self.facts[op];
         let own = Marks::one(op);
-        let (known, visible, counted) =
-            (self.known(history) - own, self.visible(history) - own, self.counted(history) - own);
+        let known = self.known(history) - own;
+        let visible = self.visible(history) - own;
+        let counted = self.counted(history) - own;
         let (place, leaf) = split(&fact.operation);
         let here =
             |of: Marks, wanted: &dyn Fn(&Fact) -> bool| self.those(of, |fact| fact.place == place && wanted(fact));

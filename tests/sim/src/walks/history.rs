@@ -94,7 +94,8 @@ pub fn run(seed: u64, incident: Incident, broken: Option<Rule>) -> Result<(), St
 
 impl WalkHistory {
     fn draw(mut dice: Dice) -> Self {
-        let (cut_ranges_max, page_bytes_max) = (dice.pick(&[2, 8, 1_000]), dice.pick(&[1, 300, 300, 20_000]));
+        let cut_ranges_max = dice.pick(&[2, 8, 1_000]);
+        let page_bytes_max = dice.pick(&[1, 300, 300, 20_000]);
         let repair = RepairConfig { cut_ranges_max, page_bytes_max, ..RepairConfig::default() };
         let first = dice.below(1_000_000);
         let keys: Vec<RowKey> =
@@ -103,7 +104,8 @@ impl WalkHistory {
         let Replicas { sides, dice, loss_percent, .. } = &mut replicas;
         *loss_percent = dice.pick(&[0, 3]);
 
-        let (held_percent, mut owed) = (dice.pick(&[50, 85]), [(); 2].map(|()| vec![Object::default(); keys.len()]));
+        let held_percent = dice.pick(&[50, 85]);
+        let mut owed = [(); 2].map(|()| vec![Object::default(); keys.len()]);
         for (index, key) in keys.iter().enumerate().chain(keys.iter().enumerate().step_by(5)) {
             let is_tombstone = key.keyspace() == TOMBSTONES;
             let value = value(dice, if is_tombstone { FIRST_HORIZON } else { NEXT_HORIZON }, 16);

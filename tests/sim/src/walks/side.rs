@@ -194,8 +194,9 @@ impl Side {
             WalkMessage::Request(from, _, PeerRequest::Replica(request))
                 if request.place() != self.conduct.refused_key.as_ref() =>
             {
-                let (partition, deadline, mut effects) =
-                    (request.partition(CLASS), self.now + Duration::from_secs(15), Vec::new());
+                let partition = request.partition(CLASS);
+                let deadline = self.now + Duration::from_secs(15);
+                let mut effects = Vec::new();
                 let incoming = IncomingRequest::new(from, deadline, partition, None, request);
                 self.replica.handle_request(self.clock(), incoming, &mut effects);
                 self.take_effects(effects);

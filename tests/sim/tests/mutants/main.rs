@@ -21,7 +21,8 @@ use std::io::Write;
 /// Checks that one of the first `seeds_count` seeds exposes `mutant`. A recorded seed is tried first. It is only a
 /// shortcut, because any change of the code can change all histories.
 fn search(mutant: impl Debug, seeds_count: u64, exposes: impl Fn(u64) -> bool) {
-    let (name, lines) = (format!("{mutant:?} "), fs::read_to_string(SEEDS_FILE).unwrap());
+    let name = format!("{mutant:?} ");
+    let lines = fs::read_to_string(SEEDS_FILE).unwrap();
     let recorded: Option<u64> = lines.lines().rev().find_map(|line| line.strip_prefix(&name)?.parse().ok());
     let found = recorded.into_iter().chain(0..seeds_count).find(|seed| exposes(*seed));
     let seed = found.unwrap_or_else(|| panic!("no checker sees {mutant:?} in {seeds_count} histories"));

@@ -76,7 +76,8 @@ impl BackedUp {
     fn back_up(&mut self) -> Option<usize> {
         let present = self.list(None).unwrap().next;
         let changes = self.list(Some(self.positions.clone())).unwrap();
-        let (keyspace, is_whole) = (self.keyspace, changes.next.is_empty());
+        let keyspace = self.keyspace;
+        let is_whole = changes.next.is_empty();
         self.positions = present;
         self.positions.retain(|at| is_whole || changes.next.iter().any(|next| next.node == at.node));
         let pinned: Vec<NodeId> = self.positions.iter().map(|at| at.node).collect();
@@ -122,7 +123,8 @@ impl BackedUp {
 }
 
 fn scan_of(keyspace: KeyspaceId, partition: u16) -> Scan {
-    let (scope, prefix) = (ScanScope::Partition(partition), Bytes::new());
+    let scope = ScanScope::Partition(partition);
+    let prefix = Bytes::new();
     Scan {
         keyspace,
         scope,

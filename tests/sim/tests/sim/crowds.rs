@@ -40,6 +40,7 @@ fn a_flag_and_its_context_stay_small_with_thousands_of_sessions() {
 #[test]
 fn thousands_of_sessions_that_remove_and_delete_leave_the_context_small() {
     let element = || Element::Int(1);
-    let (add, remove) = (Operation::SetAdd { element: element() }, Operation::SetRemove { element: element() });
+    let add = Operation::SetAdd { element: element() };
+    let remove = Operation::SetRemove { element: element() };
     stays_small(&[add.clone(), remove, add, Operation::Delete], &View::Absent);
 }

@@ -69,7 +69,8 @@ fn row_key(keyspace: KeyspaceId, class: ReplicationClass, key: u32) -> RowKey {
 fn lose(stage: &mut Stage, node: usize, key: &RowKey, loss: Loss) {
     play(stage, &[Halt(node), Boot(node)]);
     stage.act(Halt(node));
-    let (disk, key) = (stage.disk(node), key.as_bytes());
+    let disk = stage.disk(node);
+    let key = key.as_bytes();
     let table = match loss {
         Loss::FlippedKey => {
             let file = disk.bytes("rows.redb");

@@ -68,7 +68,8 @@ fn the_model_keeps_its_promises_in_random_histories() {
 
 #[test]
 fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
-    let (mut floors_count, mut numbered_count) = (0, 0);
+    let mut floors_count = 0;
+    let mut numbered_count = 0;
     for seed in tier::seeds([1, 2, 10]) {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --days --trace");

@@ -153,7 +153,8 @@ fn one_admin_stays_in_every_race_and_a_busy_one_is_removed_at_the_first_attempt(
         let removals = [(ADA, BOB), (BOB, ADA)].map(|(by, user)| (by, change(group, Remove(user_id(user)))));
         same(race(teams, removals), ["forbidden", "ok"])?;
 
-        let (group, mut removal) = (teams.project(&[(EVE, "admin")]), 0);
+        let group = teams.project(&[(EVE, "admin")]);
+        let mut removal = 0;
         for round in 0..100 {
             for node in 0..3 {
                 _ = teams.send(EVE, node, change(group, Publish(round % 2 == 0)));
@@ -173,7 +174,9 @@ fn a_former_admin_neither_invites_nor_uses_its_old_links() {
     play(&[Rule::InvitationsEndWithAdmins, Rule::ProposersCheckRoles], |teams| {
         for end in [Remove(user_id(EVE)), SetRole { user: user_id(EVE), role: "viewer".into() }] {
             let group = teams.project(&[(EVE, "admin")]);
-            let (old, new, place) = (teams.invite(EVE, group, "admin"), teams.secret(), teams.place(group, "k"));
+            let old = teams.invite(EVE, group, "admin");
+            let new = teams.secret();
+            let place = teams.place(group, "k");
             expect(teams, EVE, write(place.clone()), "ok")?;
 
             let invite = change(group, invitation(new, "admin"));
@@ -191,7 +194,8 @@ fn a_former_admin_neither_invites_nor_uses_its_old_links() {
 fn a_removed_member_does_not_return_by_a_spare_link() {
     play(&[Rule::RemovalsEndLinks], |teams| {
         let group = teams.project(&[(BOB, "viewer"), (EVE, "viewer")]);
-        let (spare, addressed) = (teams.invite(ADA, group, "editor"), teams.secret());
+        let spare = teams.invite(ADA, group, "editor");
+        let addressed = teams.secret();
         let email = Some("bob@example.com".into());
         let invite = Invite { invitation: addressed.id(), role: "viewer".into(), email, expires_in_s: 60 };
         expect(teams, ADA, change(group, invite), "ok")?;
@@ -215,15 +219,20 @@ fn a_link_admits_one_user_once_before_its_end_and_with_its_address() {
             expect(teams, user, accept.clone(), "invitation_invalid")?;
         }
 
-        let [short, withdrawn, addressed, _] = [1, 9, 9, 9].map(|expires_in_s| {
-            let (secret, email) = (teams.secret(), Some("Bob@example.com".into()));
+        let mut invite_bob = |expires_in_s| {
+            let secret = teams.secret();
+            let email = Some("Bob@example.com".into());
             teams.demand(
                 ADA,
                 0,
                 &change(group, Invite { invitation: secret.id(), role: "viewer".into(), email, expires_in_s }),
             );
             secret
-        });
+        };
+        let short = invite_bob(1);
+        let withdrawn = invite_bob(9);
+        let addressed = invite_bob(9);
+        invite_bob(9);
         expect(teams, OPERATOR, change(group, Withdraw(withdrawn.id())), "ok")?;
         teams.pause_ms(1_000);
         expect(teams, BOB, change(group, Accept(short)), "invitation_invalid")?;
@@ -238,7 +247,8 @@ fn a_link_admits_one_user_once_before_its_end_and_with_its_address() {
 #[test]
 fn a_late_attempt_undoes_no_later_change() {
     play(&[Rule::StoredResultsAreRead], |teams| {
-        let (group, idempotency_key) = (teams.project(&[]), Some(fresh_key(teams)));
+        let group = teams.project(&[]);
+        let idempotency_key = Some(fresh_key(teams));
         let publish = about_groups(GroupRequest::Change { group, change: Publish(true), idempotency_key });
         for request in [publish.clone(), change(group, Publish(false)), publish] {
             expect(teams, ADA, request, "ok")?;
@@ -274,7 +284,8 @@ fn accepting_again_lists_a_group_that_the_restored_row_of_its_member_lacks() {
         let accept = change(group, Accept(teams.invite(ADA, group, "editor")));
         expect(teams, BOB, accept.clone(), "ok")?;
 
-        let (place, value) = (row::<UserGroups>(teams, user_id(BOB)), UserGroups::default().encode());
+        let place = row::<UserGroups>(teams, user_id(BOB));
+        let value = UserGroups::default().encode();
         let restore = propose(teams, place, Some(Change::Put { value, condition: Condition::Always }));
         expect(teams, OPERATOR, restore, "ok")?;
         same(is_listed(teams, BOB, group), false)?;
@@ -286,7 +297,8 @@ fn accepting_again_lists_a_group_that_the_restored_row_of_its_member_lacks() {
 #[test]
 fn a_group_that_was_left_goes_from_the_row_of_its_user_after_an_hour() {
     play(&[Rule::RecentNotesStay], |teams| {
-        let [left, kept] = [(); 2].map(|()| teams.project(&[(BOB, "viewer")]));
+        let left = teams.project(&[(BOB, "viewer")]);
+        let kept = teams.project(&[(BOB, "viewer")]);
         expect(teams, BOB, change(left, Leave), "ok")?;
         for count in [2, 1] {
             same([left, kept].map(|group| is_listed(teams, BOB, group)), [false, true])?;
@@ -304,11 +316,13 @@ fn a_group_that_was_left_goes_from_the_row_of_its_user_after_an_hour() {
 #[test]
 fn invented_groups_look_like_private_ones_and_get_no_row() {
     play(&[Rule::OutsidersWriteNothing], |teams| {
-        let (private, secret) = (teams.project(&[]), teams.secret());
+        let private = teams.project(&[]);
+        let secret = teams.secret();
         let ids = [private].into_iter().chain((0..20).map(|byte| GroupId([byte; 16])));
         let mut seen = Vec::new();
         for group in ids {
-            let (place, key) = (teams.place(group, "k"), row::<Group>(teams, group));
+            let place = teams.place(group, "k");
+            let key = row::<Group>(teams, group);
             let before = state_at(teams, OPERATOR, key.clone());
             let changes =
                 [Accept(secret), invitation(secret, "none"), Remove(user_id(ADA)), Leave, Publish(true), Delete];

@@ -127,7 +127,8 @@ fn browsers_return_to_a_cluster_that_has_purged_what_they_missed() {
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
     let count = tier::count("triples of seeds", [1, 1, 8]);
-    let (mut changes, mut restarts) = (0, 0);
+    let mut changes = 0;
+    let mut restarts = 0;
     for (options, how, seeds) in [
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
         // Seed 66 once failed: a hint reached a node that had given its partition away, and was dropped with
@@ -236,7 +237,8 @@ fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_onc
 #[test]
 fn one_seed_gives_one_trace() {
     for seed in tier::seeds([1, 1, 10]) {
-        let [first, second] = [0, 1].map(|_| run(seed, Options::default()));
+        let first = run(seed, Options::default());
+        let second = run(seed, Options::default());
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed} gave two histories");
     }
     assert_ne!(run(0, Options::default()).hash, run(1, Options::default()).hash);

@@ -105,7 +105,8 @@ fn of_five_replicas_the_empty_ones_recover_from_the_disk_that_has_returned() {
 #[test]
 fn tombstone_gc_waits_for_the_disks_with_the_votes() {
     let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000 });
-    let (core, app) = (stage.create_as("core", CONSISTENT), stage.create_as("app", USUAL));
+    let core = stage.create_as("core", CONSISTENT);
+    let app = stage.create_as("app", USUAL);
     stage.purge(1);
     stage.act(Crash(0));
     stage.write_through(1, app, 0).unwrap();

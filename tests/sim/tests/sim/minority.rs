@@ -77,7 +77,8 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
 fn two_restarted_nodes_of_five_take_sloppy_writes_but_no_strict_ones_and_do_not_vote() {
     let mut stage = Stage::new(5);
     let sloppy = stage.create_as("sloppy", USUAL.with_quorum(QuorumMode::Sloppy));
-    let (app, core) = (stage.create_as("app", USUAL), stage.create_as("core", CONSISTENT));
+    let app = stage.create_as("app", USUAL);
+    let core = stage.create_as("core", CONSISTENT);
     after(&mut stage, &[Crash(0), Crash(1), Crash(2), Crash(3), Crash(4), Boot(0), Boot(1)]);
 
     for key in 0..20 {

@@ -41,7 +41,8 @@ fn a_slow_rebuild_shows_its_progress_without_a_warning_and_follows_a_new_rate() 
     let late = status.members[0].progress;
     assert_eq!(status.warnings, [""; 0]);
 
-    let [before, after] = [early, late].map(|progress| progress.bytes_done + progress.bytes_left);
+    let before = early.bytes_done + early.bytes_left;
+    let after = late.bytes_done + late.bytes_left;
     assert!(before.abs_diff(after) < after / 10 && late.bytes_left < early.bytes_left, "{early:?} {late:?}");
     assert!(late.is_transfer && (120..240).contains(&late.seconds_left.unwrap()), "{late:?}");
 

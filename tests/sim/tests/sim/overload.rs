@@ -29,7 +29,8 @@ fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lo
 #[test]
 fn credentials_share_processors_links_and_disks_by_their_weights() {
     for name in ["subjects", "two-readers", "two-writers"].into_iter().take(tier::count("workloads", [1, 2, 3])) {
-        let [light, heavy] = [25, 400].map(|weight| Workload::named(name).unwrap().share_with(weight));
+        let light = Workload::named(name).unwrap().share_with(25);
+        let heavy = Workload::named(name).unwrap().share_with(400);
         assert!((0.5..2.0).contains(&light) && heavy >= 0.7, "{name}: {light:.2} and {heavy:.2} of the shares");
     }
 }

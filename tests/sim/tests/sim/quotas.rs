@@ -50,7 +50,8 @@ fn operate(stage: &mut Stage, node: usize, place: Place, operation: Operation) -
 
 #[test]
 fn a_pattern_limits_each_user_across_nodes_and_restarts_until_deletes_make_room() {
-    let (mut stage, all) = (Stage::new(4), [0, 1, 2, 3]);
+    let mut stage = Stage::new(4);
+    let all = [0, 1, 2, 3];
     let app = stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
     for number in 0..6 {
         operate(&mut stage, 0, list(app, "ada", number), Operation::Put { value: value() }).unwrap();

@@ -25,7 +25,8 @@ fn all_nodes_are_ready_after_formation_in_a_split_and_after_all_have_restarted()
 
 #[test]
 fn only_the_restarted_node_waits_for_a_link_with_a_live_member() {
-    let (mut stage, pairs) = (Stage::new(3), vec![(0, 2), (2, 0)]);
+    let mut stage = Stage::new(3);
+    let pairs = vec![(0, 2), (2, 0)];
     stage.pause(5);
     assert_eq!(ready_after(&mut stage, &[Crash(2), Stop(pairs.clone()), Boot(2)]), [true, true, false]);
     assert_eq!(ready_after(&mut stage, &[Free(pairs)]), [true; 3]);

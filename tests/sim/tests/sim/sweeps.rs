@@ -61,7 +61,8 @@ fn a_node_that_starts_alone_with_a_clock_far_ahead_takes_no_bytes() {
 #[test]
 fn a_dropped_keyspace_leaves_no_row_and_no_hint_also_on_a_node_that_was_away() {
     let mut stage = Stage::new(5);
-    let [kept, dropped] = ["kept", "dropped"].map(|name| stage.create(name, Conflict::Siblings));
+    let kept = stage.create("kept", Conflict::Siblings);
+    let dropped = stage.create("dropped", Conflict::Siblings);
     stage.write(dropped, 0..40, None);
     stage.act(Act::Crash(4));
     stage.pause(30);
@@ -106,12 +107,15 @@ fn an_expiring_keyspace_keeps_nothing_also_on_a_node_that_was_away() {
 #[test]
 fn a_watch_of_an_expiring_keyspace_sees_each_expiry_or_must_restart() {
     let mut stage = Stage::new(3);
-    let [expiring, usual] = [stage.create_as("sessions", EXPIRING), stage.create("app", Conflict::Lww)];
+    let expiring = stage.create_as("sessions", EXPIRING);
+    let usual = stage.create("app", Conflict::Lww);
     stage.write(expiring, 0..1, MINUTE);
     stage.pause(1);
-    let [paused, other] = [expiring, usual].map(|keyspace| stage.watch(keyspace, 0, None).cursor);
+    let paused = stage.watch(expiring, 0, None).cursor;
+    let other = stage.watch(usual, 0, None).cursor;
 
-    let (mut cursor, mut seen) = (paused.clone(), Vec::new());
+    let mut cursor = paused.clone();
+    let mut seen = Vec::new();
     while stage.sum("rows_bytes") > 0 || seen.is_empty() {
         let changes = stage.watch(expiring, 0, Some(cursor.expect("a running watch keeps its position")));
         seen.extend(changes.rows.iter().map(|row| Object::decode(&row.object).unwrap().expiring().len()));

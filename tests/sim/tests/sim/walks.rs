@@ -51,17 +51,20 @@ fn held_count(replicas: &Replicas, side: usize, count: u64) -> u64 {
 
 /// Returns the objects that a side has received, whether it needed them or not.
 fn received_count(replicas: &Replicas, side: usize) -> u64 {
-    let (metrics, applied) = (replicas.sides[side].repair.metrics(), replicas.sides[side].replica.repaired());
+    let metrics = replicas.sides[side].repair.metrics();
+    let applied = replicas.sides[side].replica.repaired();
     metrics.ingested.objects + metrics.redundant.objects + applied.anti_entropy.keys
 }
 
 /// Runs for a minute. At each step all sides get a write, and now and then one of them flushes.
 fn run_under_writes(replicas: &mut Replicas, count: u64) {
-    let (until, keys) = (replicas.after(Duration::from_mins(1)), rows(0..count));
+    let until = replicas.after(Duration::from_mins(1));
+    let keys = rows(0..count);
     while replicas.step(until) && replicas.sides[0].equal.len() < replicas.sides.len() - 1 {
         let Replicas { sides, dice, .. } = replicas;
         if dice.percent(15) {
-            let (key, delta) = (&keys[dice.index(keys.len())], value(dice, Day(9), 16));
+            let key = &keys[dice.index(keys.len())];
+            let delta = value(dice, Day(9), 16);
             for side in sides.iter_mut() {
                 side.write(key, &delta);
             }
@@ -97,8 +100,8 @@ fn the_bytes_that_a_walk_reads_and_sends_follow_the_differences() {
         replicas.connect(0);
         replicas.run();
 
-        let (read, sent) =
-            (replicas.sides[1].disk.read_bytes() - read_before, replicas.sides[0].repair.metrics().overhead_bytes);
+        let read = replicas.sides[1].disk.read_bytes() - read_before;
+        let sent = replicas.sides[0].repair.metrics().overhead_bytes;
         println!("{differences} differences: {read} bytes read, {sent} sent");
         assert_eq!((replicas.sides[0].equal.len(), received_count(&replicas, 0)), (1, differences));
         assert!(read <= 100_000 + 40_000 * differences && sent <= 100 + 2_100 * differences);
@@ -147,7 +150,8 @@ fn a_wiped_replica_gets_each_row_once_from_two_sources_under_writes() {
     pull(&mut replicas);
     run_under_writes(&mut replicas, 4_000);
     assert_eq!((replicas.sides[0].pulled.len(), held_count(&replicas, 0, 4_000)), (2, 4_000));
-    let (received, ingested) = (received_count(&replicas, 0), replicas.sides[0].repair.metrics().ingested);
+    let received = received_count(&replicas, 0);
+    let ingested = replicas.sides[0].repair.metrics().ingested;
     assert!(received <= 4_040 && ingested.objects >= 3_800, "{received} rows, {ingested:?}");
     assert!(replicas.wire_bytes < ingested.bytes, "pages are compressed");
 }
@@ -170,7 +174,8 @@ fn a_lost_page_is_requested_again_and_a_restart_fetches_no_row_twice() {
 
 #[test]
 fn a_writer_does_not_stay_ahead_of_a_walk() {
-    let (mut replicas, mut count) = (holding(&[0, 200]), 200);
+    let mut replicas = holding(&[0, 200]);
+    let mut count = 200;
     pull(&mut replicas);
     while replicas.sides[0].pulled.is_empty() {
         let pages_count = replicas.sides[1].pages_count;
@@ -308,7 +313,8 @@ fn after_split(size: usize, counts: &[u64]) -> Replicas {
     replicas.regions = (0..replicas.sides.len()).map(|side| ["eu", "us", "ap"][side / size]).collect();
     for side in 0..replicas.sides.len() {
         let first: u64 = counts[..side / size].iter().sum();
-        let (mut dice, keys) = (Dice::new(first), rows(first..first + counts[side / size]));
+        let mut dice = Dice::new(first);
+        let keys = rows(first..first + counts[side / size]);
         if !keys.is_empty() {
             replicas.sides[side]
                 .load(keys.into_iter().map(|key| (key, value(&mut dice, Day(9), 8_000).encode())).collect());
@@ -337,7 +343,7 @@ fn a_row_enters_a_region_once_after_a_split_and_when_the_region_is_new() {
 
 #[test]
 fn a_row_enters_a_wiped_region_once() {
-    let [alone, of_three] = [1, 3].map(|size| {
+    let far_bytes_with = |size: usize| {
         let mut replicas = after_split(size, &[90, 0]);
         for side in &mut replicas.sides {
             side.repair.note_replaced((size..2 * size).map(|index| NodeId(index as u64)));
@@ -345,7 +351,9 @@ fn a_row_enters_a_wiped_region_once() {
         replicas.run();
         assert!((size..2 * size).all(|side| held_count(&replicas, side, 90) == 90));
         replicas.far_bytes
-    });
+    };
+    let alone = far_bytes_with(1);
+    let of_three = far_bytes_with(3);
     assert!(of_three < alone * 3 / 2, "{of_three} bytes, and one copy has {alone}");
 }
 

@@ -22,7 +22,8 @@ fn a_write_gives_each_watcher_one_event_and_costs_the_same_messages_for_any_numb
         (all[0][0], all[0][1])
     };
     let idle = |stage: &mut Stage| (0..5).map(|_| stage.traffic(|_| ())[1]).min().unwrap();
-    let (background, (_, unwatched)) = (idle(&mut stage), write(&mut stage));
+    let background = idle(&mut stage);
+    let (_, unwatched) = write(&mut stage);
 
     // Two other replicas each get a request for changes and one for the object, and respond to both.
     for (more, count) in [(1, 1), (39, 40)] {
@@ -59,7 +60,8 @@ fn one_copy_of_a_large_object_moves_for_a_watch_or_a_scan_at_a_node_without_it()
     assert_eq!((events, bytes / BYTES), (8, unwatched + 1));
 
     let scope = ScanScope::Partition(Stage::place(app, 0).partition(LWW.class).index);
-    let (prefix, (cursor, r, from, to)) = (Bytes::new(), Default::default());
+    let prefix = Bytes::new();
+    let (cursor, r, from, to) = Default::default();
     let scan = Scan {
         keyspace: app,
         scope,

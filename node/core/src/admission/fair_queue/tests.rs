@@ -107,7 +107,8 @@ fn a_new_tenant_waits_for_one_item_of_each_credential_at_most() {
 
 #[test]
 fn a_tenant_that_was_absent_or_skipped_has_no_credit() {
-    let [busy, late] = [tenant(1, 0), tenant(2, 0)];
+    let busy = tenant(1, 0);
+    let late = tenant(2, 0);
     for was_skipped in [false, true] {
         let mut queue = FairQueue::new();
         for _ in 0..100 {
@@ -126,7 +127,8 @@ fn a_tenant_that_was_absent_or_skipped_has_no_credit() {
 
 #[test]
 fn a_stream_of_new_subjects_starves_no_other_and_leaves_no_state() {
-    let (mut queue, old) = (FairQueue::new(), tenant(1, u64::MAX));
+    let mut queue = FairQueue::new();
+    let old = tenant(1, u64::MAX);
     queue.push(old, 10);
     let mut old_count = 0;
     for subject in 0..1_000 {
@@ -169,7 +171,8 @@ fn a_corrupt_queue_is_reported() {
 
 #[test]
 fn a_search_passes_a_crowd_of_blocked_subjects_in_a_few_steps() {
-    let (mut queue, mut steps_count) = (FairQueue::new(), 0);
+    let mut queue = FairQueue::new();
+    let mut steps_count = 0;
     for subject in 0..1_000 {
         queue.push(tenant(1, subject), false);
     }

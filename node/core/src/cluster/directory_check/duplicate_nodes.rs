@@ -135,7 +135,8 @@ impl<T: Copy> DirectoryCheck<T> {
                 return;
             }
             // The other process has taken this one's place while the network was split, and has acknowledged writes since.
-            (self.is_proven, self.confirmation) = (false, None);
+            self.is_proven = false;
+            self.confirmation = None;
         }
         if !self.duplicate_connections.is_refused(now) {
             let name = view.name;

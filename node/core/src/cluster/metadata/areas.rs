@@ -91,7 +91,8 @@ impl MetadataState {
 
     /// Checks a claim that a majority holds, and publishes a new area. Returns false while too many layouts are active.
     pub(super) fn settle_claim(&mut self, info: &KeyspaceInfo, claim: &AreaClaim) -> Result<bool, RequestError> {
-        let (intent, number) = (self.intent(), info.spec.class.area);
+        let intent = self.intent();
+        let number = info.spec.class.area;
         let is_valid = match claim {
             AreaClaim::Default => true,
             AreaClaim::Shared(generation) => {

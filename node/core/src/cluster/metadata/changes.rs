@@ -100,7 +100,8 @@ impl PendingChange {
             return None;
         }
 
-        let (id, stored) = (self.info.id, self.wait.verdict(now, state));
+        let id = self.info.id;
+        let stored = self.wait.verdict(now, state);
         match self.step {
             ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
             // The majority must store a proposal before it settles a later day. Otherwise a node could move the horizon without
@@ -363,7 +364,8 @@ fn set(
     state: &mut MetadataState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let info = state.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })?;
-    let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum()), change.ttl_s.unwrap_or(info.spec.ttl_s()));
+    let quorum = change.quorum.unwrap_or(info.spec.quorum());
+    let ttl_s = change.ttl_s.unwrap_or(info.spec.ttl_s());
     let Some(spec) = info.spec.changed(quorum, ttl_s) else {
         let reason = "a consistent keyspace always needs a majority of its replicas, so `quorum` cannot be set";
         return Err(RequestError::BadRequest { reason: reason.into() });

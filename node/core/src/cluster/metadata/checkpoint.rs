@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn each_write_stores_the_whole_state_and_progress_does_not_write_the_schema() {
-        let (mut state, mut blobs) = (MetadataState::default(), BTreeMap::new());
+        let mut state = MetadataState::default();
+        let mut blobs = BTreeMap::new();
         let (mut checkpoint, _) = MetadataCheckpoint::open(&blobs).unwrap();
         for step in 1..=9_u64 {
             let is_schema = step.is_multiple_of(3);

@@ -94,7 +94,8 @@ impl Copies {
         self.founded = durable.founding.formed().cloned();
         self.active = active;
         self.store_generations = durable.store_generations();
-        (self.durable, self.durable_version) = (durable, version);
+        self.durable = durable;
+        self.durable_version = version;
     }
 
     pub(super) const fn is_settled(&self) -> bool {

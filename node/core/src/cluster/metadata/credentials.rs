@@ -76,7 +76,8 @@ impl Credentials {
         }
         let count = self.records.len() + self.revoked.read().len();
         if count >= CREDENTIALS_COUNT_MAX {
-            let (actual, max) = (count as u64 + 1, CREDENTIALS_COUNT_MAX as u64);
+            let actual = count as u64 + 1;
+            let max = CREDENTIALS_COUNT_MAX as u64;
             return Err(RequestError::Limit { limit: "credentials".into(), actual, max });
         }
         self.records.insert(id, credential);
@@ -95,7 +96,8 @@ impl Credentials {
 /// Returns whether two signing keys have different names, and can still give two users the same principal, `user SUB of KEY`.
 fn can_share_users(one: &Credential, other: &Credential) -> bool {
     let are_keys = [one, other].iter().all(|credential| matches!(credential.proof, Proof::SigningKey(_)));
-    let [one, other] = [one, other].map(|key| format!(" of {}", key.name));
+    let one = format!(" of {}", one.name);
+    let other = format!(" of {}", other.name);
     are_keys && one != other && (one.ends_with(&other) || other.ends_with(&one))
 }
 
@@ -148,7 +150,8 @@ mod tests {
 
     #[test]
     fn concurrent_registrations_of_one_credential_converge() {
-        let [mut one, mut other] = [Credentials::default(), Credentials::default()];
+        let mut one = Credentials::default();
+        let mut other = Credentials::default();
         one.add(credential(1, "read:app")).unwrap();
         other.add(credential(1, "write:app")).unwrap();
         let before = one.clone();

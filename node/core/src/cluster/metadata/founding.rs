@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn split_votes_kill_both_proposals_and_open_the_next_round() {
         let mut founding = Founding::default();
-        let (low, high) = (propose(&mut founding, 0, &[1, 2, 3]), propose(&mut founding, 0, &[2, 3, 4]));
+        let low = propose(&mut founding, 0, &[1, 2, 3]);
+        let high = propose(&mut founding, 0, &[2, 3, 4]);
         vote(&mut founding, 1, 0, low);
         vote(&mut founding, 2, 0, low);
         vote(&mut founding, 4, 0, high);

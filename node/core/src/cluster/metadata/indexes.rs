@@ -205,7 +205,8 @@ impl IndexCommand {
         let all_count: usize = keyspaces.records.values().map(|record| record.indexes.definitions.len()).sum();
         let record =
             keyspaces.records_mut().get_mut(&self.keyspace).ok_or(RequestError::KeyspaceGone { id: self.keyspace })?;
-        let (table, name) = (&mut record.indexes, &self.name);
+        let table = &mut record.indexes;
+        let name = &self.name;
         let time = table.seen.values().max().map_or(0, |last| last.saturating_add(1));
 
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);

@@ -452,7 +452,8 @@ fn changed(
     }
 
     let target = state.target().ok_or_else(|| refused("there is no layout"))?;
-    let (published, staged) = (target.intent().nodes.get(&node), state.staged().get(&node));
+    let published = target.intent().nodes.get(&node);
+    let staged = state.staged().get(&node);
     let known = staged.or(published);
     let present = peers.by_id.get(&node).map(|peer| &peer.role).filter(|_| state.incarnation(node).is_some());
     let Some(role) = known.or(present) else {

@@ -167,7 +167,8 @@ impl KeyspaceTable {
     /// Drops all unused ids of the days before `day`, so that only live keyspaces divide their ranges. The table must have
     /// every record of those days that is established, or still can be.
     pub(super) fn close_gaps_before(&mut self, day: Day) {
-        let (mut start, end) = (0, first_id(day));
+        let mut start = 0;
+        let end = first_id(day);
         for next in self.records.range(..end).map(|(id, _)| id.0).chain([end.0]) {
             if start < next {
                 self.dropped.insert(KeyspaceId(start), KeyspaceId(next - 1));
@@ -231,10 +232,12 @@ mod tests {
 
     #[test]
     fn dropped_keyspaces_leave_one_range_and_their_ids_are_never_reused() {
-        let (mut table, mut ids) = (KeyspaceTable::default(), BTreeSet::new());
+        let mut table = KeyspaceTable::default();
+        let mut ids = BTreeSet::new();
         for (index, is_delete_wins) in [false, false, true].into_iter().enumerate() {
             // Each process draws the same numbers.
-            let (mut last, mut rng) = (None, ChaCha8Rng::seed_from_u64(1));
+            let mut last = None;
+            let mut rng = ChaCha8Rng::seed_from_u64(1);
             for _ in 0..KEYSPACES_COUNT_MAX {
                 let id = table.unused_id(last, Day(9), is_delete_wins, &mut rng).unwrap();
                 assert!(ids.insert(id) && id.is_delete_wins() == is_delete_wins);

@@ -125,7 +125,8 @@ impl PartSet {
     }
 
     fn since(&self, base: &Self) -> SectionDiff {
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         for (new, old) in self.buckets.iter().zip(base.buckets.iter()) {
             if !Arc::ptr_eq(new, old) {
                 removed.extend(old.keys().copied().filter(|hash| !new.contains_key(hash)));
@@ -210,7 +211,8 @@ mod tests {
 
     #[test]
     fn a_difference_has_only_the_changed_parts_and_needs_its_base() {
-        let (old, new) = (state(0..1_000), state(1..1_001));
+        let old = state(0..1_000);
+        let new = state(1..1_001);
         let bytes = new.since(&old).encode();
         assert!(bytes.len() < 100);
 

@@ -122,7 +122,8 @@ impl World {
         for _ in 0..count {
             let when = Instant(self.now.0 + self.below(CHAOS.as_micros() as u64));
             let again = Instant((when.0 + self.below(3_000_000)).min(self.chaos_end.0));
-            let (a, b) = (self.below(nodes_count) as usize, self.below(nodes_count) as usize);
+            let a = self.below(nodes_count) as usize;
+            let b = self.below(nodes_count) as usize;
             if a == b {
                 self.at(when, SimEvent::Crash { node: a });
                 self.at(again, SimEvent::Start { node: a });
@@ -291,7 +292,8 @@ impl World {
                 self.send(node, to, input);
             }
             MetadataEffect::Respond { to, request, response } => {
-                let (round, requester) = (request.0 >> 8, request.0 as usize & 0xff);
+                let round = request.0 >> 8;
+                let requester = request.0 as usize & 0xff;
                 assert_eq!(node_id(requester), to);
                 self.send(node, to, MetadataInput::Response { from: node_id(node), round, response });
             }

@@ -297,7 +297,8 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut states: [MetadataState; 3] = Default::default();
         for step in 0..40 {
-            let (i, j) = ((rng.next_u64() % 3) as usize, (rng.next_u64() % 3) as usize);
+            let i = (rng.next_u64() % 3) as usize;
+            let j = (rng.next_u64() % 3) as usize;
             if rng.next_u64() % 4 == 0 {
                 let other = states[j].clone();
                 states[i].join(&other);
@@ -452,7 +453,8 @@ mod tests {
 
     #[test]
     fn the_last_store_to_announce_itself_is_the_newest_without_a_clock() {
-        let (mut a, mut b) = (MetadataState::default(), MetadataState::default());
+        let mut a = MetadataState::default();
+        let mut b = MetadataState::default();
         a.announce(NodeId(1), Actor(9));
         b.join(&a);
         b.announce(NodeId(1), Actor(3));
@@ -481,7 +483,8 @@ mod tests {
         let store_generation =
             |generation, store| StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(0) };
         assert_eq!(formed.store_generation(NodeId(1)), Some(store_generation(0, 1)));
-        let (mut second, mut third) = (formed.clone(), formed.clone());
+        let mut second = formed.clone();
+        let mut third = formed.clone();
         second.announce(NodeId(1), Actor(9));
         third.announce(NodeId(1), Actor(5));
         let both = joined(&second, &third);

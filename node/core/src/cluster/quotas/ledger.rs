@@ -86,7 +86,9 @@ impl UsageLedger {
         if entry.measured.is_some_and(|before| bytes != before) {
             entry.active_until = now + ACTIVE_FOR;
         }
-        (entry.measured, entry.measured_at, entry.written) = (Some(bytes), now, entry.written / 2);
+        entry.measured = Some(bytes);
+        entry.measured_at = now;
+        entry.written = entry.written / 2;
     }
 
     pub(super) fn last_measured(&self, subtree: &Subtree) -> Option<SubtreeBytes> {
@@ -103,7 +105,8 @@ impl UsageLedger {
     pub(super) fn follow(&mut self, limit_of: impl Fn(&Subtree) -> Option<SubtreeLimit>) {
         self.entries.retain(|subtree, entry| {
             let Some(limit) = limit_of(subtree) else { return false };
-            (entry.target, entry.limit) = (limit.target, limit.bytes);
+            entry.target = limit.target;
+            entry.limit = limit.bytes;
             true
         });
         self.backlog_count = 0;
@@ -153,7 +156,8 @@ impl UsageLedger {
     }
 
     fn count(&mut self) {
-        (self.exceeded_count, self.fullest_percent) = (0, 0);
+        self.exceeded_count = 0;
+        self.fullest_percent = 0;
         for percent in self.entries.values().map(SubtreeUse::percent) {
             self.exceeded_count += u64::from(percent >= 100);
             self.fullest_percent = self.fullest_percent.max(percent);

@@ -55,7 +55,9 @@ impl UsageRounds {
         let told = alive.iter().filter(|_| !request.totals.is_empty());
         let mut requests: BTreeMap<_, _> = told.map(|node| (*node, request.clone())).collect();
 
-        (self.number, self.began, self.is_partial) = (self.number + 1, now, false);
+        self.number = self.number + 1;
+        self.began = now;
+        self.is_partial = false;
         for partition in classes.into_iter().flat_map(partitions) {
             if let Some(node) = replicas(partition).into_iter().min_by_key(|node| self.failed.get(node)) {
                 self.waiting.insert(node);

@@ -15,7 +15,8 @@ const NOW: Instant = Instant(1_000_000);
 
 fn quotas(limits: &[(&str, u64)]) -> Quotas {
     let limits = limits.iter().map(|(scope, bytes)| (scope.parse::<QuotaScope>().unwrap().target, *bytes)).collect();
-    let (mut quotas, name) = (Quotas::default(), KeyspaceName::new("app").unwrap());
+    let mut quotas = Quotas::default();
+    let name = KeyspaceName::new("app").unwrap();
     quotas.set_limits(NOW, [(APP, KeyspaceQuotas { name, class: CLASS, is_lww: false, limits })].into());
     quotas
 }
@@ -62,11 +63,14 @@ fn all_enclosing_quotas_apply_and_an_own_quota_replaces_the_pattern() {
 
 #[test]
 fn a_full_quota_admits_repetitions_and_deletes_and_bounds_the_rest() {
-    let (quotas, absent) = (quotas(&[("app/c", 10_000)]), Object::default());
+    let quotas = quotas(&[("app/c", 10_000)]);
+    let absent = Object::default();
     let stored = write(1, 100, &absent);
     let admitted = |used| {
         quotas.note_totals(NOW, &[(subtree("c"), live(used))]);
-        let [larger, smaller, delete] = [200, 50, 0].map(|bytes| write(2, bytes, &stored));
+        let larger = write(2, 200, &stored);
+        let smaller = write(2, 50, &stored);
+        let delete = write(2, 0, &stored);
         let cases =
             [(&stored, &larger), (&stored, &smaller), (&absent, &delete), (&stored, &delete), (&stored, &stored)];
         cases.map(|(current, delta)| quotas.admit(NOW, &key(), current, delta).is_ok())
@@ -78,7 +82,8 @@ fn a_full_quota_admits_repetitions_and_deletes_and_bounds_the_rest() {
 
 #[test]
 fn far_above_a_quota_a_delete_cannot_leave_much_more_than_it_removes() {
-    let (quotas, absent) = (quotas(&[("app/c", 10_000)]), Object::default());
+    let quotas = quotas(&[("app/c", 10_000)]);
+    let absent = Object::default();
     let stored = write(1, 1, &absent);
     let invented = (2..40).fold(stored.clone(), |seen, actor| {
         let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
@@ -123,7 +128,8 @@ fn removed_elements_are_residue_and_make_no_room_in_a_full_quota() {
 
 #[test]
 fn new_rows_count_before_they_are_measured_and_nothing_counts_twice() {
-    let (quotas, absent) = (quotas(&[("app/*", 10_000)]), Object::default());
+    let quotas = quotas(&[("app/*", 10_000)]);
+    let absent = Object::default();
     let row = write(1, 1_000, &absent);
     let admitted = |count, current, delta: &Object| {
         (0..count).filter(|_| quotas.admit(NOW, &key(), current, delta).is_ok()).count()
@@ -152,8 +158,9 @@ fn a_flood_of_collections_neither_displaces_a_full_one_nor_delays_a_growing_one(
 
 #[test]
 fn a_round_that_misses_a_node_lowers_no_use_and_the_next_one_asks_another() {
-    let (quotas, mut rounds, alive) =
-        (quotas(&[("app", 100)]), UsageRounds::default(), BTreeSet::from([NodeId(1), NodeId(2)]));
+    let quotas = quotas(&[("app", 100)]);
+    let mut rounds = UsageRounds::default();
+    let alive = BTreeSet::from([NodeId(1), NodeId(2)]);
     quotas.note_totals(NOW, &[(subtree(""), live(100))]);
     for (seconds, node, response, used) in [(5, NodeId(1), None, 100), (10, NodeId(2), Some(&[live(7)][..]), 7)] {
         let now = Instant(seconds * 1_000_000);
@@ -165,7 +172,8 @@ fn a_round_that_misses_a_node_lowers_no_use_and_the_next_one_asks_another() {
 
 #[test]
 fn deleted_keys_count_neither_before_nor_after_their_measurement() {
-    let (quotas, absent) = (quotas(&[("app/c", 1_000)]), Object::default());
+    let quotas = quotas(&[("app/c", 1_000)]);
+    let absent = Object::default();
     quotas.note_totals(NOW, &[(subtree("c"), SubtreeBytes { live: 0, deleted: throttle::ALLOWANCE_BYTES_MIN })]);
     let row = write(1, 1, &absent);
     let delete = write(2, 0, &row);
@@ -180,13 +188,15 @@ fn deleted_keys_count_neither_before_nor_after_their_measurement() {
 
 #[test]
 fn beyond_their_allowance_deleted_keys_only_delay_new_ones() {
-    let (quotas, absent) = (quotas(&[("app/c", 10 << 20)]), Object::default());
+    let quotas = quotas(&[("app/c", 10 << 20)]);
+    let absent = Object::default();
     quotas.note_totals(NOW, &[(subtree("c"), SubtreeBytes { live: 0, deleted: u64::MAX })]);
     let row = write(1, 1_000, &absent);
     let admitted_count = (0..5_000).take_while(|_| quotas.admit(NOW, &key(), &absent, &row).is_ok()).count();
     assert!((500..5_000).contains(&admitted_count), "{admitted_count}");
 
-    let [larger, delete] = [2_000, 0].map(|bytes| write(2, bytes, &row));
+    let larger = write(2, 2_000, &row);
+    let delete = write(2, 0, &row);
     let cases = [(&row, &row), (&row, &larger), (&row, &delete), (&absent, &delete)];
     assert_eq!(
         cases.map(|(current, delta)| quotas.admit(NOW, &key(), current, delta).is_ok()),

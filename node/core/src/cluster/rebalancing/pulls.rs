@@ -270,7 +270,8 @@ mod tests {
 
     #[test]
     fn a_partition_needs_its_sources_in_each_replica_set() {
-        let (mut pulls, mut wanted) = (Pulls::default(), BTreeSet::new());
+        let mut pulls = Pulls::default();
+        let mut wanted = BTreeSet::new();
         let pull =
             |nodes: [u64; 3]| PartitionPull { partition: partition(1), sources: nodes.map(NodeId).into(), needed: 2 };
         pulls.need(
@@ -285,7 +286,8 @@ mod tests {
 
     #[test]
     fn a_refill_lasts_as_long_as_the_pulls_of_remains_count() {
-        let (mut pulls, purposes) = (Pulls::default(), [PullPurpose::Incoming, PullPurpose::Recovery]);
+        let mut pulls = Pulls::default();
+        let purposes = [PullPurpose::Incoming, PullPurpose::Recovery];
         for purpose in purposes {
             assert_eq!(
                 [false, true, false].map(|is_short| pulls.needs_refill(purpose, partition(1), is_short)),

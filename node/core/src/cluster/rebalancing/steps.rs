@@ -131,7 +131,8 @@ impl Rebalancing {
         out: &mut Vec<Effect>,
     ) {
         let RebalancingView { me, incarnation: store, .. } = *view;
-        let (from, to) = (step.from.layout().id(), step.to.layout().id());
+        let from = step.from.layout().id();
+        let to = step.to.layout().id();
         if !step.to.layout().lists(me) {
             return;
         }
@@ -222,7 +223,8 @@ fn retire_layouts(view: &RebalancingView<'_>, rings: &Rings, out: &mut Vec<Effec
     for from in rings.older() {
         let step = RebalancingStep { from, to: rings.target() };
         if step.is_over(view.classes(), &evidence(view.metadata.state(), step)) {
-            let (layout, successor) = (from.layout().id(), rings.target().layout().id());
+            let layout = from.layout().id();
+            let successor = rings.target().layout().id();
             tracing::info!(%layout, %successor, "rebalancing finished; retiring the old layout");
             out.push(Effect::Attest(MetadataInput::Retire { layout }));
         }
@@ -242,7 +244,8 @@ fn forget_former_members(view: &RebalancingView<'_>, rings: &Rings, out: &mut Ve
 
 /// Returns what the cluster metadata tells of the stores of both layouts' members.
 pub(crate) fn evidence(state: &MetadataState, step: RebalancingStep<'_>) -> Evidence {
-    let (from, to) = (step.from.layout().id(), step.to.layout().id());
+    let from = step.from.layout().id();
+    let to = step.to.layout().id();
     let members = || step.from.layout().members().iter().chain(step.to.layout().members()).copied();
     let stores = state.stores_of(step.from.layout());
     let synced = |class: ReplicationClass| {

@@ -143,7 +143,8 @@ mod tests {
     }
 
     fn random_nodes(rng: &mut ChaCha8Rng, is_uneven: bool) -> Vec<(usize, u32)> {
-        let (count, zones) = (1 + random(rng, 30), 1 + random(rng, 5));
+        let count = 1 + random(rng, 30);
+        let zones = 1 + random(rng, 5);
         (0..count).map(|_| (random(rng, zones), if is_uneven { 50 + random(rng, 151) as u32 } else { 100 })).collect()
     }
 
@@ -198,8 +199,10 @@ mod tests {
     /// Returns the replicas moved when the last node joins or leaves, in tenths of the necessary minimum: the
     /// node's fair share or its load, whichever is larger.
     fn tenths_moved(series: u64, nodes: &[(usize, u32)]) -> usize {
-        let (small, large) = (named(series, &nodes[..nodes.len() - 1]), named(series, nodes));
-        let (before, after) = (compute(&small, 3), compute(&large, 3));
+        let small = named(series, &nodes[..nodes.len() - 1]);
+        let large = named(series, nodes);
+        let before = compute(&small, 3);
+        let after = compute(&large, 3);
         let (ids, shares) = shares(&large, 3);
         let newcomer = ids.iter().position(|node| !small.nodes.contains_key(node)).unwrap();
         let minimum = loads(&after)[&ids[newcomer]].max((shares.floors[newcomer] + shares.caps[newcomer]).div_ceil(2));
@@ -238,7 +241,8 @@ mod tests {
     #[test]
     fn a_join_and_a_leave_give_the_old_map_back() {
         let nodes: Vec<_> = (0..8).map(|i| (i % 3, 100)).collect();
-        let (small, mut large) = (intent(&nodes[..7]), intent(&nodes));
+        let small = intent(&nodes[..7]);
+        let mut large = intent(&nodes);
         let newcomer = *large.nodes.keys().find(|node| !small.nodes.contains_key(node)).unwrap();
         assert_ne!(compute(&large, 3), compute(&small, 3));
         large.nodes.get_mut(&newcomer).unwrap().state = NodeState::Leaving;

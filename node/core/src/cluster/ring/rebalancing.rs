@@ -108,7 +108,8 @@ impl<'a> RebalancingStep<'a> {
         let is_fenced = |old: &ReplicaSet<'_>| {
             evidence.suffices(old.primaries, old.numbers.fences(), |node| evidence.fenced.contains(node))
         };
-        let (old, sources) = (self.from.own_set(partition, new.region), self.sources(partition, new));
+        let old = self.from.own_set(partition, new.region);
+        let sources = self.sources(partition, new);
         if sources.is_empty() {
             // Otherwise one absent region would hold up every change in the others.
             let is_exempt = !old.region.is_empty() && !Rule::OnlyMovingSetsFence.is_broken();
@@ -195,7 +196,8 @@ mod tests {
 
     #[test]
     fn only_partitions_moved_by_a_join_are_pulled() {
-        let (three, four) = (ring(3, None), ring(4, None));
+        let three = ring(3, None);
+        let four = ring(4, None);
         let step = RebalancingStep { from: &three, to: &four };
         let moved: Vec<usize> = (1..=4).map(|n| step.incoming(CLASS, NodeId(n)).count()).collect();
         // Each partition that the fourth node takes over is pulled by all three of its new holders, so that a
@@ -209,7 +211,8 @@ mod tests {
 
     #[test]
     fn a_layout_is_retired_when_enough_old_holders_are_fenced_and_enough_new_ones_synced() {
-        let (three, four) = (ring(3, None), ring(4, None));
+        let three = ring(3, None);
+        let four = ring(4, None);
         let step = RebalancingStep { from: &three, to: &four };
         assert!(!is_over(step, &[1], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 2], &[1, 2, 3, 4]));
@@ -221,7 +224,8 @@ mod tests {
 
     #[test]
     fn a_renewed_store_pulls_again_and_retiring_a_layout_without_keyspaces_needs_a_majority() {
-        let (before, after) = (ring(3, None), ring(3, Some(2)));
+        let before = ring(3, None);
+        let after = ring(3, Some(2));
         let step = RebalancingStep { from: &before, to: &after };
         let holders: BTreeSet<u64> =
             (1..=3).filter(|n| step.incoming(CLASS, NodeId(*n)).count() == usize::from(PARTITIONS_COUNT)).collect();
@@ -232,7 +236,8 @@ mod tests {
 
     #[test]
     fn lost_stores_are_not_waited_for() {
-        let (three, two) = (ring(3, None), ring(2, None));
+        let three = ring(3, None);
+        let two = ring(2, None);
         let step = RebalancingStep { from: &three, to: &two };
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[])));
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[3])), "two holders are left");
@@ -265,7 +270,8 @@ mod tests {
 
     #[test]
     fn when_an_area_changes_each_new_set_pulls_from_every_old_one() {
-        let (from, all) = (&regional(9, &["eu", "us"]), Vec::from_iter(1..=9));
+        let from = &regional(9, &["eu", "us"]);
+        let all = Vec::from_iter(1..=9);
         for area in [&["eu", "us", "ap"][..], &["us", "eu"], &["eu"]] {
             let to = &regional(9, area);
             let step = RebalancingStep { from, to };
@@ -285,7 +291,8 @@ mod tests {
 
     #[test]
     fn a_store_catches_up_from_other_regions_only_if_its_own_is_short() {
-        let (ring, partition) = (regional(7, &["eu", "us", "ap"]), Partition { class: CLASS, index: 0 });
+        let ring = regional(7, &["eu", "us", "ap"]);
+        let partition = Partition { class: CLASS, index: 0 };
         for (lost, expected) in [
             (vec![1, 4, 5], vec![("eu", 2)]),
             (vec![1, 2], vec![("eu", 2), ("us", 2), ("ap", 1)]),

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_node_with_four_times_the_weight_scores_two_lower() {
-        let [one, four] = [1, 4].map(|weight| Score::of_uniform(1 << 40, weight));
+        let one = Score::of_uniform(1 << 40, 1);
+        let four = Score::of_uniform(1 << 40, 4);
         assert_eq!(one.0 - four.0, 2 << FRACTION_BITS);
     }
 

@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn each_region_has_its_own_set_and_a_join_moves_nothing_in_another() {
-        let [ring, grown] = [10, 11].map(|count| Ring::new(layout(count, 1, &["us", "empty", "ap", "eu"])));
+        let ring = Ring::new(layout(10, 1, &["us", "empty", "ap", "eu"]));
+        let grown = Ring::new(layout(11, 1, &["us", "empty", "ap", "eu"]));
         for partition in partitions(CLASS) {
             let sizes: Vec<_> =
                 ring.sets(partition).map(|set| (set.region, set.primaries.len(), set.fallbacks.len())).collect();

@@ -70,7 +70,8 @@ fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128)
         // total.
         let open = |zone: Option<usize>| {
             let inside = |&(_, h): &(usize, &ShareHolder)| zone.is_none_or(|z| h.zone == z);
-            let (mut taken, mut weight) = (0, 0);
+            let mut taken = 0;
+            let mut weight = 0;
             for (i, holder) in holders.iter().enumerate().filter(inside) {
                 match fair[i] {
                     Some(share) => taken += share,

@@ -161,7 +161,8 @@ impl<T: Copy> Coordinator<T> {
         let Some(entry) = self.in_flight.get(&request_id).and_then(|sent| self.ops.get_mut(&sent.op)) else {
             return Some(response);
         };
-        let (tenant, work_bytes) = (entry.reservation.account().tenant(), entry.op.work_bytes(&response));
+        let tenant = entry.reservation.account().tenant();
+        let work_bytes = entry.op.work_bytes(&response);
         // The responses to a write must keep their order, and none of them is merged.
         if self.quantum.has_time() || work_bytes <= CHEAP_BYTES || matches!(entry.op, Op::Write(_) | Op::Proposing(_)) {
             self.quantum.spend(tenant, work_bytes);

@@ -108,7 +108,8 @@ impl Shedding {
         };
 
         let abandoned_count = if matches!(class, RequestClass::Page(_)) { abandoned_count(tenant) } else { 0 };
-        let (limit, count) = (*eighths / 8, open.total() + abandoned_count);
+        let limit = *eighths / 8;
+        let count = open.total() + abandoned_count;
         // Places are given out in runs. The items of an HTTP batch arrive singly, and every batch would lose some otherwise.
         *is_full = count >= if *is_full { limit - limit / 4 } else { limit };
         let has_few = open.of(tenant).subject + abandoned_count < class.count_min();
@@ -124,7 +125,8 @@ impl Shedding {
 
     /// Notes how a request has ended.
     pub(crate) fn end(&mut self, now: Instant, permit: Permit, end: PermitEnd) {
-        let (key, waited) = ((permit.tenant.credential, permit.class), now.since(permit.arrived));
+        let key = (permit.tenant.credential, permit.class);
+        let waited = now.since(permit.arrived);
         // A replica can give a request up shortly before its coordinator would.
         let is_timeout =
             waited >= TIMEOUT_MIN && (matches!(end, PermitEnd::ClientGone) || permit.deadline <= now + waited / 8);
@@ -174,7 +176,8 @@ impl Limiter {
         }
         self.subjects.insert(permit.tenant);
 
-        let (waited, eighths_min) = (now.since(permit.arrived), 8 * permit.class.count_min());
+        let waited = now.since(permit.arrived);
+        let eighths_min = 8 * permit.class.count_min();
         match &mut self.state {
             LimiterState::Observing { since, timeouts_count } => {
                 self.until = now + STATE_LASTS;

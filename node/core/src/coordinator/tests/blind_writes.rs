@@ -43,7 +43,8 @@ fn a_put_goes_on_when_the_read_before_it_fails() {
 
 #[test]
 fn a_whole_write_ends_when_the_read_before_it_fails() {
-    let (mut scene, operation) = (Scene::new(), Operation::Patch(Patch::whole(Vec::new()).unwrap()));
+    let mut scene = Scene::new();
+    let operation = Operation::Patch(Patch::whole(Vec::new()).unwrap());
     scene.start(DataRequest::Operate(client::Operate {
         place: place(),
         operation,

@@ -111,8 +111,12 @@ impl Cluster {
 
     fn page(&mut self, find: &Find) -> Result<Page, RequestError> {
         let call = Call { rights: self.rights.clone(), ..self.scene.call(DataRequest::Find(Box::new(find.clone()))) };
-        let (mut call, mut responses) = (Some(call), Vec::new());
-        (self.moved_bytes, self.remote_bytes, self.requests_count, self.rounds_count) = (0, 0, 0, 0);
+        let mut call = Some(call);
+        let mut responses = Vec::new();
+        self.moved_bytes = 0;
+        self.remote_bytes = 0;
+        self.requests_count = 0;
+        self.rounds_count = 0;
         loop {
             let mut requests: Vec<OutgoingRequest<u8>> = Vec::new();
             self.scene.run(|coordinator, view, out| {
@@ -196,7 +200,8 @@ impl Cluster {
         if scan.reverse {
             all.reverse();
         }
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for ((collection, key), object) in all.iter().take(scan.rows_max as usize) {
             if bytes < scan.bytes_max {
                 bytes += object.len() as u32;

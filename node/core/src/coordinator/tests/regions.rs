@@ -110,7 +110,9 @@ fn a_relay_without_a_quorum_stores_the_write_and_notes_the_handoffs_of_its_regio
     let mut scene = world();
     scene.down(2);
     scene.down(3);
-    let (delta, cause, quorum) = (put(1).encode(), ApplyCause::Write, QuorumMode::Strict);
+    let delta = put(1).encode();
+    let cause = ApplyCause::Write;
+    let quorum = QuorumMode::Strict;
     let call = scene.call(ReplicaRequest::Relay { place: place(), delta, cause, w: None, quorum });
     scene.run(|coordinator, cluster, out| coordinator.start_relay(cluster, 0, call, out));
     scene.respond(1, applied());
@@ -120,7 +122,8 @@ fn a_relay_without_a_quorum_stores_the_write_and_notes_the_handoffs_of_its_regio
 
 #[test]
 fn a_full_window_to_another_region_turns_relays_into_handoffs_at_once() {
-    let (mut scene, value) = (world(), Value::json(format!("\"{}\"", "x".repeat(900_000))));
+    let mut scene = world();
+    let value = Value::json(format!("\"{}\"", "x".repeat(900_000)));
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let delta = bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap().encode();
     for _ in 0..24 {
@@ -181,7 +184,8 @@ fn fallbacks_at_home_do_not_admit_a_sloppy_write_that_needs_a_lost_region() {
     for node in 7..=9 {
         scene.down(node);
     }
-    let (level, quorum) = (Some(Level::Each), Some(QuorumMode::Sloppy));
+    let level = Some(Level::Each);
+    let quorum = Some(QuorumMode::Sloppy);
     scene.start(DataRequest::Write(client::Write { level, quorum, ..bound(put(1).encode()) }));
     assert_eq!((scene.requests.len(), scene.response), (0, Some(Err(lacks("ap", 0)))));
 }
@@ -189,7 +193,9 @@ fn fallbacks_at_home_do_not_admit_a_sloppy_write_that_needs_a_lost_region() {
 #[test]
 fn a_relay_whose_view_has_changed_passes_no_acks_on() {
     let mut scene = world();
-    let (delta, cause, quorum) = (put(1).encode(), ApplyCause::Write, QuorumMode::Strict);
+    let delta = put(1).encode();
+    let cause = ApplyCause::Write;
+    let quorum = QuorumMode::Strict;
     let call = scene.call(ReplicaRequest::Relay { place: place(), delta, cause, w: None, quorum });
     scene.run(|c, cluster, out| c.start_relay(ClusterView { view: ViewId(1), ..cluster }, 0, call, out));
     scene.respond(1, applied());

@@ -65,7 +65,9 @@ fn every_form_of_a_create_needs_a_quorum_that_lacks_the_key() {
 #[test]
 fn a_create_cannot_remove_the_write_of_a_gap() {
     let event = |n| Context::from_iter([Dot { actor: Actor::session(20_000, 2), n }]);
-    let (mut scene, mut delta, held) = (Scene::new(), put(1), Object::of_context(event(2)));
+    let mut scene = Scene::new();
+    let mut delta = put(1);
+    let held = Object::of_context(event(2));
     delta.merge_into(&Object::of_context(event(1)));
     let contexts = vec![EncodedContext::seal(&scene.keys, &place(), held.context())];
     start(&mut scene, DataRequest::Write(client::Write { contexts, ..bound(delta.encode()) }));
@@ -78,7 +80,8 @@ fn a_create_cannot_remove_the_write_of_a_gap() {
 fn a_create_is_pinned_to_the_context_of_its_trial() {
     let deleted = Object::of_context(Context::from_iter([Dot { actor: Actor::session(20_000, 2), n: 1 }]));
     for (held, mint) in [(Object::default(), "1 mint over 0 actors"), (deleted, "1 mint over 1 actors")] {
-        let (mut scene, operation) = (Scene::new(), Operation::Put { value: Value::json("1") });
+        let mut scene = Scene::new();
+        let operation = Operation::Put { value: Value::json("1") };
         start(&mut scene, DataRequest::Operate(Operate { operation, ..weak_put() }));
         read(&mut scene, &held);
         assert!(scene.trace.contains(mint), "{}", scene.trace);
@@ -87,7 +90,9 @@ fn a_create_is_pinned_to_the_context_of_its_trial() {
 
 #[test]
 fn replicas_get_no_value_under_a_removed_dot() {
-    let (mut scene, removed, mut held) = (Scene::new(), Object::of_context(put(1).context().clone()), put(2));
+    let mut scene = Scene::new();
+    let removed = Object::of_context(put(1).context().clone());
+    let mut held = put(2);
     held.merge_into(&removed);
     start(&mut scene, write(None).into());
     read(&mut scene, &held);

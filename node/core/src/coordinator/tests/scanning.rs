@@ -106,8 +106,10 @@ fn a_small_page_passes_many_deleted_rows_in_few_requests() {
     let mut scene = Scene::new();
     scene.start(keys(1));
 
-    let (deleted, live) = (Object::of_context(put(1).context().clone()).encode(), put(1).encode());
-    let (mut shown, mut rounds) = (0, 0);
+    let deleted = Object::of_context(put(1).context().clone()).encode();
+    let live = put(1).encode();
+    let mut shown = 0;
+    let mut rounds = 0;
     while scene.response.is_none() {
         let rows_max: u32 = scene.trace.trim().rsplit(' ').next().unwrap().parse().unwrap();
         let row = |number: u32| {
@@ -118,7 +120,8 @@ fn a_small_page_passes_many_deleted_rows_in_few_requests() {
         for (request_id, _) in std::mem::take(&mut scene.requests) {
             scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
         }
-        (shown, rounds) = (shown + rows_max, rounds + 1);
+        shown = shown + rows_max;
+        rounds = rounds + 1;
     }
 
     assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);

@@ -27,7 +27,8 @@ fn started(request: impl Into<DataRequest>) -> Scene {
 
 /// Responds to the request that was sent `age` requests before the last. Returns the steps of the proposals that follow.
 fn answer(scene: &mut Scene, age: usize, result: StepResult) -> Vec<Option<TransactionStep>> {
-    let (request_id, mut steps) = (scene.requests[scene.requests.len() - 1 - age].0, Vec::new());
+    let request_id = scene.requests[scene.requests.len() - 1 - age].0;
+    let mut steps = Vec::new();
     scene.run(|coordinator, cluster, out| {
         coordinator.on_response(cluster, request_id, PeerResponse::Stepped(Box::new(result)), out);
         for outgoing in &coordinator.unsent {
@@ -40,7 +41,8 @@ fn answer(scene: &mut Scene, age: usize, result: StepResult) -> Vec<Option<Trans
 }
 
 fn blocked(version: u64) -> StepResult {
-    let (idempotency_key, version) = (IdempotencyKey { slot: 2, ..KEY }, Version(version));
+    let idempotency_key = IdempotencyKey { slot: 2, ..KEY };
+    let version = Version(version);
     let by = IntentName { anchor: place(), idempotency_key, attempt: ATTEMPT, arrived: Stamp(5), version };
     StepResult::Blocked { by, object: Some(put(1).encode()) }
 }

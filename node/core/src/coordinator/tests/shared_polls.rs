@@ -44,9 +44,10 @@ impl WatchTraffic {
             if after == lsn && *wait_ms > 0 {
                 return None;
             }
-            let (keys, collections) =
-                ((after < lsn).then(|| (place().key, Lsn(lsn))).into_iter().collect(), Vec::new());
-            let (through, is_gap) = (mark(lsn), after > lsn);
+            let keys = (after < lsn).then(|| (place().key, Lsn(lsn))).into_iter().collect();
+            let collections = Vec::new();
+            let through = mark(lsn);
+            let is_gap = after > lsn;
             PeerResponse::Watch(WatchResponse::Changed { keys, through, is_gap, collections, has_more: false })
         };
         self.open.remove(&id);

@@ -131,7 +131,8 @@ fn a_removal_that_still_reads_its_key_ends_when_its_client_leaves() {
 #[test]
 fn small_removals_count_with_the_context_that_they_have_read() {
     let context: Context = (1..2_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
-    let (context_bytes, object) = (context.weight(), Object::of_context(context));
+    let context_bytes = context.weight();
+    let object = Object::of_context(context);
     let mut scene = Scene::with_budget(20 * context_bytes);
     let mut refusals = Vec::new();
     for _ in 0..40 {
@@ -204,7 +205,8 @@ fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
 fn a_large_object_is_refused_without_memory_for_it_and_small_ones_of_other_clients_are_not() {
     let mut scene = Scene::with_budget(1 << 20);
     let all = scene.coordinator.budget.account("hog").reserve((1 << 20) - 2_000).unwrap();
-    let [large, small] = [value(10_000), value(10)].map(|object| scene.state(&object));
+    let large = scene.state(&value(10_000));
+    let small = scene.state(&value(10));
     scene.request_as("hog", get(Some(1)));
     scene.respond(1, large.clone());
     assert_eq!(scene.refusal(), "overloaded");

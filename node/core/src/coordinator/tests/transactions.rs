@@ -219,8 +219,8 @@ fn a_repetition_takes_a_pending_attempt_over_after_a_second() {
 
 #[test]
 fn a_snapshot_needs_two_equal_passes_and_only_a_writer_locks_busy_keys() {
-    let [mut reader, mut writer] =
-        ["read:*", "write:*"].map(|grant| ScriptedProposers::new().start(ActionKind::Get, grant));
+    let mut reader = ScriptedProposers::new().start(ActionKind::Get, "read:*");
+    let mut writer = ScriptedProposers::new().start(ActionKind::Get, "write:*");
     for version in 1..=3 {
         reader.pass(version);
         writer.pass(version);

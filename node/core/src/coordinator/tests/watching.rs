@@ -35,7 +35,8 @@ impl Scene {
 
 /// Returns a replica's report of changed keys. It has reported everything up to `through`, and has more.
 fn changed(keys: &[(&'static str, u64)], through: u64, is_gap: bool) -> PeerResponse {
-    let (keys, collections) = (keys.iter().map(|(key, lsn)| ((*key).into(), Lsn(*lsn))).collect(), Vec::new());
+    let keys = keys.iter().map(|(key, lsn)| ((*key).into(), Lsn(*lsn))).collect();
+    let collections = Vec::new();
     PeerResponse::Watch(WatchResponse::Changed { keys, through: mark(through), is_gap, collections, has_more: true })
 }
 
@@ -48,7 +49,8 @@ pub(super) fn showing(row: ShownRow) -> PeerResponse {
 }
 
 pub(super) fn row_of(place: Place, object: Bytes, lsn: u64) -> ShownRow {
-    let (digest, bytes) = (Digest::of_encoded(&DigestKey([2; 32]), &place, &object), object.len() as u32);
+    let digest = Digest::of_encoded(&DigestKey([2; 32]), &place, &object);
+    let bytes = object.len() as u32;
     ShownRow { collection: place.collection, key: place.key, object: Some(object), digest, bytes, at: mark(lsn) }
 }
 
@@ -237,7 +239,8 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
     let cursor = scene.changes().cursor;
 
     scene.start(watch(cursor));
-    let (keys, collections) = (vec![("k".into(), Lsn(11)), ("k".into(), Lsn(12))], vec!["z".into(), "a".into()]);
+    let keys = vec![("k".into(), Lsn(11)), ("k".into(), Lsn(12))];
+    let collections = vec!["z".into(), "a".into()];
     let report = PeerResponse::Watch(WatchResponse::Changed {
         keys,
         through: mark(12),

@@ -93,8 +93,8 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         }
         DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
         DataRequest::Propose(Proposal { write: None, .. }) => {
-            let (change, idempotency_key) =
-                (Change::Release { fence: Version(1) }, IdempotencyKey { slot: 1, stamp: Stamp(1) });
+            let change = Change::Release { fence: Version(1) };
+            let idempotency_key = IdempotencyKey { slot: 1, stamp: Stamp(1) };
             let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
             DataRequest::Propose(Proposal { place, write, is_failover: false })
         }
@@ -160,7 +160,8 @@ fn after_access(last: &AccessRequest) -> Option<AccessRequest> {
     Some(match last {
         AccessRequest::List => AccessRequest::Revoke { id: CredentialId(1) },
         AccessRequest::Revoke { .. } => {
-            let (proof, grants) = (Proof::Token([1; 32]), vec![Grant::everywhere(Right::Admin)]);
+            let proof = Proof::Token([1; 32]);
+            let grants = vec![Grant::everywhere(Right::Admin)];
             AccessRequest::Add(Credential { name: "x".into(), proof, grants, expires_at: None })
         }
         AccessRequest::Add(_) => AccessRequest::Policy,
@@ -248,13 +249,15 @@ fn only_a_reader_of_all_keyspaces_learns_the_name_of_a_large_collection() {
         RowStats { largest: vec![sized("bob", 31 << 30), sized("ada\n`", 33 << 30)], ..RowStats::default() };
     rig.stored(0, StoreDone::Swept(Box::new(Swept { row_stats, ..Swept::default() })));
 
-    let [reader, other] = ["read:*", "admin:other"].map(|grant| {
+    let mut status_for = |grant: &str| {
         let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
         let response = rig.request_as(principal, ClientRequest::Cluster(ClusterRequest::Status));
         let Ok(ClientResponse::Status(status)) = response else { panic!("{response:?}") };
         assert_eq!(status.warnings.len(), 1);
         status
-    });
+    };
+    let reader = status_for("read:*");
+    let other = status_for("admin:other");
     assert!(reader.warnings[0].starts_with(r"collection `app/ada\n\u{60}` is larger than 32 GiB"), "{reader:?}");
     assert!(!format!("{other:?}").contains("app/"));
 }

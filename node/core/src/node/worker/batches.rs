@@ -63,7 +63,8 @@ impl WorkerRun<'_> {
         deadline: Instant,
         requests: Vec<ListRequest>,
     ) {
-        let (mut lists, mut parts) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+        let mut lists = Vec::with_capacity(requests.len());
+        let mut parts = Vec::with_capacity(requests.len());
         for (at, request) in requests.into_iter().enumerate() {
             lists.push(match request {
                 ListRequest::Scan(scan) => {
@@ -80,7 +81,8 @@ impl WorkerRun<'_> {
             return self.refuse(cx, from, Refusal::Malformed);
         }
 
-        let (first, tenant) = (self.state.batches.next_number, from.tenant());
+        let first = self.state.batches.next_number;
+        let tenant = from.tenant();
         self.state.batches.next_number += parts.len() as u64;
         let waiting = parts.iter().map(|(at, _)| Some(*at)).collect();
         let batch = OpenBatch { from, deadline, lists, parts: waiting, missing_count: parts.len(), wild_bytes: 0 };
@@ -162,7 +164,8 @@ impl GatheredList {
         entries.extend(b.entries);
         entries.sort_by(order);
 
-        let (all_count, mut bytes) = (entries.len(), 0);
+        let all_count = entries.len();
+        let mut bytes = 0;
         let reached_count = entries.partition_point(|entry| end.as_ref().is_none_or(|end| order(entry, end).is_le()));
         entries.truncate(reached_count.min(self.entries_max.max(1)));
         entries.retain(|entry| {

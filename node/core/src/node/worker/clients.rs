@@ -125,7 +125,8 @@ impl WorkerRun<'_> {
         let node = self.node;
         let waiting = node.lookups.len() + node.gatherings.len() + node.routing.metadata_calls.changes.len();
         let in_flight = self.state.open_requests_count() + self.state.others.requests_count + waiting;
-        let (count_max, own) = (node.config.limits.requests_max, account.requests());
+        let count_max = node.config.limits.requests_max;
+        let own = account.requests();
         // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
         // bounds the requests of many small clients.
         let is_modest = is_small(count_max, own.subject + 1) && (own.subject == 0 || own.credential / 2 < count_max);

@@ -285,7 +285,8 @@ mod tests {
 
         /// Returns the tenant of each response, and whether it is no refusal.
         fn step(&mut self, input: Input, cost: impl Fn(&[(u64, bool)]) -> Duration) -> Vec<(u64, bool)> {
-            let (mut out, mut responses) = (Vec::new(), Vec::new());
+            let mut out = Vec::new();
+            let mut responses = Vec::new();
             self.rig.node.handle(self.now, input, &mut out);
             for effect in out {
                 if let Effect::RespondToPeer { request, response, .. } = &effect {

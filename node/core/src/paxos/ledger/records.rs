@@ -108,7 +108,8 @@ impl Draft {
 
     /// Drops the closed records that exceed the limits, those with the lowest stamps first.
     pub(super) fn drop_old_records(&mut self) {
-        let (limits, mut bytes) = (self.limits, records_bytes(&self.state.ledger));
+        let limits = self.limits;
+        let mut bytes = records_bytes(&self.state.ledger);
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(AGE_FACTOR * limits.age_ms_max)));
         let Ledger { records, records_dropped, .. } = &mut self.state.ledger;
         let mut closed_count = records.iter().filter(|record| !record.state.is_open()).count();
@@ -129,7 +130,8 @@ impl Draft {
     /// Checks that an idempotency key names the record of this transaction, or may get a new record. Stamps of the future
     /// are limited as for stored results.
     fn check_record_key(&self, key: IdempotencyKey, digest: u32) -> Result<(), Unapplied> {
-        let (records, dropped) = (&self.state.ledger.records, self.state.ledger.records_dropped);
+        let records = &self.state.ledger.records;
+        let dropped = self.state.ledger.records_dropped;
         if let Some(record) = records.iter().rfind(|record| record.idempotency_key == key) {
             return if record.digest == digest { Ok(()) } else { Err(Unapplied::Reused) };
         }

@@ -90,7 +90,9 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_always_slow_does_not_set_the_delay_before_a_quick_one() {
-        let (mut hedge, [quick, slow]) = (Hedge::default(), [3, 80].map(Duration::from_millis));
+        let mut hedge = Hedge::default();
+        let quick = Duration::from_millis(3);
+        let slow = Duration::from_millis(80);
         for _ in 0..REFRESH_COUNT {
             hedge.record(NodeId(3), quick);
         }

@@ -134,7 +134,8 @@ impl Examiner<'_, '_> {
     }
 
     fn is_deleted(&self, content: &Content) -> bool {
-        let (conflict, wall) = (self.selection.info.spec.conflict(), self.cx.cluster.now.wall);
+        let conflict = self.selection.info.spec.conflict();
+        let wall = self.cx.cluster.now.wall;
         match content {
             Content::Object(object) => Object::is_absent_in(object, conflict, wall).unwrap_or(true),
             Content::Summary(summary) => !summary.may_be_live,
@@ -169,7 +170,8 @@ impl Examiner<'_, '_> {
 
     /// Finds the own position of a matching row.
     fn locate(&self, named_at: &Position, mut found: RowMatch) -> Verdict {
-        let (mut position, term) = (named_at.clone(), std::mem::take(&mut found.term));
+        let mut position = named_at.clone();
+        let term = std::mem::take(&mut found.term);
         if self.by_key {
             position.entry.term = Bytes::new();
         } else if !Rule::OwnPositionOnly.is_broken() || position.entry.term.is_empty() {
@@ -201,7 +203,8 @@ impl Examiner<'_, '_> {
             .iter()
             .filter(|(_, held)| *held != merged && !merged.is_purged_by(held, self.selection.info.id, horizon))
         {
-            let (place, delta) = (self.selection.place(&copies.position), merged.delta_for(held).encode());
+            let place = self.selection.place(&copies.position);
+            let delta = merged.delta_for(held).encode();
             self.cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
         }
         merged.encode()

@@ -79,7 +79,8 @@ impl Feed {
 impl Feeds {
     pub(super) fn new(cluster: ClusterView<'_>, selection: &Selection, plan: &QueryPlan, list: List) -> Self {
         let tally = selection.pinned.clone().unwrap_or_else(|| Tally::new(Vec::new()));
-        let (candidates, feeds) = (Vec::new(), SortedMap::new());
+        let candidates = Vec::new();
+        let feeds = SortedMap::new();
         let mut feeds = Self {
             list,
             tally,

@@ -80,7 +80,8 @@ impl QueryPlan {
         };
 
         let range = |(prefix, terms): (&Bytes, &TermRange)| {
-            let (mut prefix, (mut from, mut to)) = (prefix.clone(), bounds(selection, terms));
+            let mut prefix = prefix.clone();
+            let (mut from, mut to) = bounds(selection, terms);
             // In the order of keys each range has one term, which the replicas leave out.
             if self.by_key && self.is_ordered {
                 prefix = [&prefix[..], &terms.from[..]].concat().into();
@@ -112,7 +113,8 @@ impl QueryPlan {
 
 /// Joins the lists whose partitions have the same replicas.
 fn by_replicas(cluster: ClusterView<'_>, scope: Scope, lists: impl Iterator<Item = List>) -> Vec<List> {
-    let (mut joined, mut replicas) = (BTreeMap::<Vec<NodeId>, List>::new(), Vec::<NodeId>::new());
+    let mut joined = BTreeMap::<Vec<NodeId>, List>::new();
+    let mut replicas = Vec::<NodeId>::new();
     for list in lists {
         replicas.clear();
         for ring in cluster.rings.iter().filter(|_| !Rule::EachPartitionHasQuorum.is_broken()) {
@@ -159,7 +161,8 @@ fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) 
 
 fn scan_request(selection: &Selection, list: &List, after: Option<&IndexEntry>, portion: Portion) -> PeerScan {
     let Portion { rows_max, bytes_max, wall, detail, is_local } = portion;
-    let (scan, partitions_count) = (&selection.scan, selection.partitions.len());
+    let scan = &selection.scan;
+    let partitions_count = selection.partitions.len();
     let named = selection.named_keys().map(|(_, keys)| &keys[list.source]);
     // Most partitions have no row in a short page, so reading its rows afterwards moves fewer bytes.
     let is_short = (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
@@ -171,7 +174,8 @@ fn scan_request(selection: &Selection, list: &List, after: Option<&IndexEntry>, 
     } else {
         u32::MAX
     };
-    let (conflict, has_votes) = (selection.info.spec.conflict(), selection.has_votes());
+    let conflict = selection.info.spec.conflict();
+    let has_votes = selection.has_votes();
 
     // Over several collections a range of keys is a filter, with which a replica could pass over any number of rows for
     // one response. So the coordinator applies that filter.

@@ -128,7 +128,8 @@ impl IndexAccess {
     /// index is then an index of that field.
     fn of(query: &Query, index: &Index) -> Option<Self> {
         let (last, equal) = index.spec.paths.split_last()?;
-        let (mut prefixes, ranges) = (vec![Bytes::new()], query.ranges(last));
+        let mut prefixes = vec![Bytes::new()];
+        let ranges = query.ranges(last);
         for path in equal {
             let terms = query.ranges(path);
             let ranges_count = prefixes.len() * terms.len() * ranges.len().max(1);

@@ -83,7 +83,10 @@ impl Results {
     ) -> Result<Page, RequestError> {
         let end = self.end.filter(|_| self.has_more).into_iter().chain(frontier).min();
         let is_within = |position: &Position| end.as_ref().is_none_or(|end| position <= end);
-        let (query, mut rows, mut count, mut totals) = (&selection.query, Vec::new(), 0, Subtotals::default());
+        let query = &selection.query;
+        let mut rows = Vec::new();
+        let mut count = 0;
+        let mut totals = Subtotals::default();
         let mut sealer = ContextSealer::default();
         rows.reserve(if selection.is_count { 0 } else { self.objects.len() });
         for (position, found) in self.objects.into_iter().take_while(|(position, _)| is_within(position)) {

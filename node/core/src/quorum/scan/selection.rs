@@ -262,7 +262,8 @@ impl PartialOrd for Position {
 
 /// Reads the cursor of a scan, and writes it again. For tests/fuzz.
 pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Option<Bytes> {
-    let (scan, partitions) = (Scan::new(info.id, ScanScope::Keyspace, 1), 0..PARTITIONS_COUNT);
+    let scan = Scan::new(info.id, ScanScope::Keyspace, 1);
+    let partitions = 0..PARTITIONS_COUNT;
     let mut all = Selection {
         info,
         scan,

@@ -204,7 +204,8 @@ impl ListWalk {
     }
 
     fn take(&mut self, position: Position, at: usize) -> Next {
-        let (list, progress) = (&mut self.lists[at], &mut self.progress);
+        let list = &mut self.lists[at];
+        let progress = &mut self.progress;
         let (count, bytes, next) = if let Some((last, run)) = list.comparison.decided.pop_front() {
             progress.unmerged_bytes -= run.shown_bytes();
             (run.rows_count(), run.bytes as usize, Next::Run { position, before: progress.passed.replace(last), run })
@@ -260,7 +261,8 @@ impl ListWalk {
         }
 
         for (node, requests) in by_node {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             for (at, request) in requests {
                 if bytes >= BATCH_BYTES_MAX {
                     self.send(cx, selection, node, std::mem::take(&mut batch));

@@ -93,7 +93,8 @@ impl WatchCursor {
     /// Continues at `marks` in a shared poll.
     pub(super) fn move_to(&mut self, poll: SharedPollId, marks: Marks) {
         let receipt = self.receipt.filter(|receipt| receipt.poll == poll);
-        (self.marks, self.receipt) = (marks, receipt.or(Some(WatchReceipt { poll, after: 0, through: 0 })));
+        self.marks = marks;
+        self.receipt = receipt.or(Some(WatchReceipt { poll, after: 0, through: 0 }));
     }
 }
 

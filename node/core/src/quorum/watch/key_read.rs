@@ -130,7 +130,8 @@ impl KeyRead {
     }
 
     fn ask(&self, cx: &mut OpContext<'_>, node: NodeId, bytes_max: u32) {
-        let (place, bytes_max) = (self.place.clone(), cx.limit_for(node, bytes_max));
+        let place = self.place.clone();
+        let bytes_max = cx.limit_for(node, bytes_max);
         cx.send_request(node, ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }));
     }
 }

@@ -242,11 +242,13 @@ impl ChangePoll {
     fn ask(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
         let reserve = if self.kind == PollKind::Round { READ_WITHIN } else { transit(cx) };
         let wait = cx.deadline.since(cx.cluster.now.instant).saturating_sub(reserve);
-        let (id, is_probe) = (cx.next_request_id(), self.is_probing());
+        let id = cx.next_request_id();
+        let is_probe = self.is_probing();
         let wait_ms = if is_probe { 0 } else { u32::try_from(wait.as_millis()).unwrap_or(u32::MAX) };
 
         let after = self.told.get(&node).map(|seen| seen.through);
-        let (place, watch_number) = (self.watched.place.clone(), id.0);
+        let place = self.watched.place.clone();
+        let watch_number = id.0;
         let request = match self.watched.whole_partition() {
             Some(partition) => WatchRequest::PartitionChanges { place, partition, after, wait_ms, watch_number },
             None => WatchRequest::Changes { place, after, wait_ms, watch_number },

@@ -119,13 +119,15 @@ impl RecentChanges {
     /// do not go back to the cursor.
     pub(super) fn advance(&self, cluster: ClusterView<'_>, cursor: &mut WatchCursor) -> Option<(Vec<Row>, Day)> {
         let at = self.last_reached(cluster, &cursor.marks)?;
-        let (reached, latest) = (self.first + at as u64, self.first + self.rounds.len() as u64 - 1);
+        let reached = self.first + at as u64;
+        let latest = self.first + self.rounds.len() as u64 - 1;
         let receipt = cursor.receipt.as_mut()?;
         if std::mem::replace(&mut receipt.through, latest) != reached {
             receipt.after = reached;
         }
 
-        let (mut rows, mut horizon) = (Vec::new(), cluster.calendar.horizon);
+        let mut rows = Vec::new();
+        let mut horizon = cluster.calendar.horizon;
         for kept in self.rounds.range(at + 1..).flat_map(|round| &round.rows).flatten() {
             if kept.since <= receipt.after || reached < kept.since {
                 rows.push(kept.row.clone());

@@ -83,7 +83,9 @@ impl SharedPolls {
         account: &Account,
         present: impl FnOnce() -> Marks,
     ) -> Option<(SharedPollId, &RecentChanges)> {
-        let (key, tenant, salt) = (key_of(watched, account.tenant()), account.tenant(), self.salt);
+        let key = key_of(watched, account.tenant());
+        let tenant = account.tenant();
+        let salt = self.salt;
         let found = self.by_place.get(&key).and_then(|id| Some((*id, self.polls.get(id)?.tenants)));
         let earlier = found.map_or([tenant; 2], |(_, tenants)| tenants);
         let mut all = [earlier[0], earlier[1], tenant];
@@ -96,7 +98,8 @@ impl SharedPolls {
             if tenants != earlier {
                 let mut reservation = self.budget.account(payer(tenants)).reservation();
                 reservation.set(poll.reservation.bytes());
-                (poll.tenants, poll.reservation) = (tenants, reservation);
+                poll.tenants = tenants;
+                poll.reservation = reservation;
             }
             return Some((id, &self.polls.get(&id)?.recent));
         }
@@ -205,7 +208,8 @@ impl SharedPoll {
         loop {
             self.reservation.set(self.bytes());
             let (ended, is_latest) = self.recent.oldest()?;
-            let (bytes, bytes_max) = (self.recent.bytes(), budget.response_bytes_max());
+            let bytes = self.recent.bytes();
+            let bytes_max = budget.response_bytes_max();
             let has_capacity = self.reservation.account().has_capacity(bytes_max + HEADROOM_FACTOR * bytes);
             let until = match (has_capacity && bytes <= bytes_max, is_latest) {
                 (true, _) => ended + KEPT_FOR,
@@ -251,7 +255,8 @@ impl SharedPolls {
         let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else { return Err(None) };
 
         let is_idle = rows.is_empty() && !has_aged(lsns_sum(poll.recent.marks()), &marks);
-        (poll.has_round, poll.wait) = (false, if is_idle { (4 * poll.wait).min(ROUND_WAIT_MAX) } else { ROUND_WAIT });
+        poll.has_round = false;
+        poll.wait = if is_idle { (4 * poll.wait).min(ROUND_WAIT_MAX) } else { ROUND_WAIT };
         let bytes = rows.iter().map(|row| size_of_val(row) + row.object.len()).sum();
         poll.recent.push(now, marks, rows, horizon);
         if !poll.waiting.is_empty() {

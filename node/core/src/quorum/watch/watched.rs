@@ -53,8 +53,10 @@ impl Watched {
         };
 
         // A watch waits for long, and must not keep the whole buffer in which its request has arrived.
-        let [collection, key] = [&place.collection, &place.key].map(|name| Bytes::copy_from_slice(name));
-        let (conflict, has_votes) = (info.spec.conflict(), info.spec.kind.has_votes());
+        let collection = Bytes::copy_from_slice(&place.collection);
+        let key = Bytes::copy_from_slice(&place.key);
+        let conflict = info.spec.conflict();
+        let has_votes = info.spec.kind.has_votes();
         Ok(Self { place: Place { collection, key, ..place }, spans_collections, partition, conflict, has_votes, hash })
     }
 

@@ -74,7 +74,9 @@ mod tests {
 
     #[test]
     fn an_ack_is_void_once_another_acker_knows_its_store_replaced_or_refilled() {
-        let (first, second, third) = (NodeId(1), NodeId(2), NodeId(3));
+        let first = NodeId(1);
+        let second = NodeId(2);
+        let third = NodeId(3);
         let mut acks = WriteAcks::default();
         acks.take(first, Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() });
         assert_eq!(void(&acks, &[]), []);
@@ -104,7 +106,8 @@ mod tests {
 
     #[test]
     fn an_older_store_generation_named_by_another_ack_voids_nothing() {
-        let (first, second) = (NodeId(1), NodeId(2));
+        let first = NodeId(1);
+        let second = NodeId(2);
         let mut acks = WriteAcks::default();
         acks.take(first, Applied { store: store_generation(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() });
         acks.take(
@@ -134,7 +137,8 @@ mod tests {
             let mut responses = responses;
             responses.sort_unstable();
             responses.dedup_by_key(|response| response.0);
-            let (mut forward, mut backward) = (WriteAcks::default(), WriteAcks::default());
+            let mut forward = WriteAcks::default();
+            let mut backward = WriteAcks::default();
             let mut before = Vec::new();
             for response in &responses {
                 take(&mut forward, response);

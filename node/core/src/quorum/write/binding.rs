@@ -116,7 +116,8 @@ impl Write {
         read: Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
         self.try_on(cluster, &read)?;
-        let (conflict, wall) = (self.conflict(cluster), cluster.now.wall);
+        let conflict = self.conflict(cluster);
+        let wall = cluster.now.wall;
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
@@ -155,7 +156,8 @@ impl Write {
         let (Ok(ClientResponse::Got(got)), Payload::Bound { delta, must_win, .. }) = (read, &self.payload) else {
             return None;
         };
-        let (found, delta) = (Object::decode_shared(&got.object).ok()?, Object::decode_shared(delta).ok()?);
+        let found = Object::decode_shared(&got.object).ok()?;
+        let delta = Object::decode_shared(delta).ok()?;
         found.superseding(&delta, (*must_win)?, wall).filter(|_| !Rule::PutsWin.is_broken())
     }
 

@@ -47,7 +47,8 @@ impl HintAuthors {
         operation: &Operation,
         observed: Option<&Context>,
     ) -> Result<(Object, HintAuthor), RequestError> {
-        let (mut author, wall) = (self.take(cluster, place), cluster.now.wall);
+        let mut author = self.take(cluster, place);
+        let wall = cluster.now.wall;
         let known = author.written.context();
         let seen = match observed {
             None => known.clone(),
@@ -75,7 +76,8 @@ impl HintAuthors {
     /// Keeps the author of an acknowledged write for the next write to its key.
     pub(super) fn give_back(&mut self, place: &Place, author: HintAuthor) {
         if self.idle_bytes > IDLE_BYTES_MAX {
-            (self.idle, self.idle_bytes) = (BTreeMap::new(), 0);
+            self.idle = BTreeMap::new();
+            self.idle_bytes = 0;
         }
         self.idle_bytes += author.weight(place);
         // The names of a request share the buffer of its frame.

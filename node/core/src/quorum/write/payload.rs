@@ -73,9 +73,11 @@ impl Payload {
                 })
             }
             Self::Unbound { operation, observed, expires_at, dated_after, is_blind, offline } => {
-                let (operation, offline) = (operation.clone(), offline.clone());
+                let operation = operation.clone();
+                let offline = offline.clone();
                 let expires_at = *expires_at;
-                let (dated_after, is_blind) = (*dated_after, *is_blind);
+                let dated_after = *dated_after;
+                let is_blind = *is_blind;
                 let observed = observed.clone().map(Box::new);
                 Some(match role {
                     WriteRole::Bind => {

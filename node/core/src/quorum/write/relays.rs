@@ -125,7 +125,8 @@ impl Write {
     /// Asks the relays that are due, and stops counting on the regions that have none left.
     pub(super) fn send_to_relays(&mut self, cx: &mut OpContext<'_>) {
         let (Payload::Bound { delta, .. }, true) = (&self.payload, self.relays.may_send) else { return };
-        let (now, is_running) = (cx.cluster.now.instant, !self.has_responded());
+        let now = cx.cluster.now.instant;
+        let is_running = !self.has_responded();
         let mut wake: Option<Instant> = None;
 
         for region in &mut self.relays.regions {
@@ -138,7 +139,8 @@ impl Write {
                     for owner in &region.owners {
                         self.tally.await_again(*owner);
                     }
-                    let (place, delta) = (self.place.clone(), delta.clone());
+                    let place = self.place.clone();
+                    let delta = delta.clone();
                     cx.send_request(
                         node,
                         ReplicaRequest::Relay { place, delta, cause: self.cause, w: self.w, quorum: self.mode },

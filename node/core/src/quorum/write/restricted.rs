@@ -55,7 +55,8 @@ impl Write {
             *self = Self { bound: self.bound.take(), returns_delta: self.returns_delta, is_relaxed: false, ..strict };
         }
 
-        let (reach, mut own) = (reach.unwrap_or_default(), Context::default());
+        let reach = reach.unwrap_or_default();
+        let mut own = Context::default();
         own.insert_range(session, 0, reach.max(session));
         let named = EncodedContext::seal(cluster.context_keys, &self.place, &reach.minus(&own));
         self.trial = Some(Box::new(PendingTrial { named, restrictions }));
@@ -75,7 +76,8 @@ impl Write {
         read: &Result<ClientResponse, RequestError>,
     ) -> Result<(), RequestError> {
         let Some(pending) = self.trial.take() else { return Ok(()) };
-        let (spec, wall) = (&validate::keyspace(cluster, self.place.keyspace)?.spec, cluster.now.wall);
+        let spec = &validate::keyspace(cluster, self.place.keyspace)?.spec;
+        let wall = cluster.now.wall;
         let found = match read {
             Ok(ClientResponse::Got(got)) => decode(&got.object)?,
             Err(RequestError::ContextLost { object }) => decode(object)?,

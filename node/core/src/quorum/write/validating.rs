@@ -40,7 +40,8 @@ impl Write {
             return self.respond(Err(error));
         }
         if may_hint && let Payload::Bound { delta, .. } = &self.payload {
-            let (quotas, now) = (cx.cluster.quotas, cx.cluster.now.instant);
+            let quotas = cx.cluster.quotas;
+            let now = cx.cluster.now.instant;
             if self.cause != ApplyCause::Restore
                 && let Err(error) = quotas
                     .admit_unread(now, &self.place, delta.len(), brings_content(delta))
@@ -58,7 +59,8 @@ impl Write {
 
     /// Notes that `node` has validated the delta, and sends it to all others.
     pub(super) fn validated_by(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        (self.may_be_stored, self.relays.may_send) = (true, true);
+        self.may_be_stored = true;
+        self.relays.may_send = true;
         if !self.validators.open(node) {
             return;
         }
@@ -68,7 +70,8 @@ impl Write {
 
     /// Sends the delta to all primaries that were not asked yet.
     pub(super) fn spread(&mut self, cx: &mut OpContext<'_>) {
-        (self.may_be_stored, self.relays.may_send) = (true, true);
+        self.may_be_stored = true;
+        self.relays.may_send = true;
         for other in std::mem::take(&mut self.others) {
             if self.waiting.contains(&other) {
                 // This replica was asked to validate or to bind the write, and has not responded.

@@ -85,7 +85,8 @@ impl Validators {
 
     /// Waits again for a replica that was too slow; returns whether there is one.
     pub(crate) fn back(&mut self) -> bool {
-        (self.at, self.until) = (self.passed.pop_first(), None);
+        self.at = self.passed.pop_first();
+        self.until = None;
         self.at.is_some()
     }
 
@@ -116,7 +117,8 @@ impl Validators {
     pub(crate) fn open(&mut self, node: NodeId) -> bool {
         let is_first = self.at == Some(node) || self.passed.contains(&node);
         if is_first {
-            (self.at, self.passed) = (None, SortedSet::new());
+            self.at = None;
+            self.passed = SortedSet::new();
         }
         is_first
     }

@@ -145,7 +145,8 @@ impl Repair {
         self.states.stride.bytes_max = self.states.stride.bytes_max.min(self.states.page_bytes_max);
 
         let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
-        let (with, steps) = (ExchangeId { peer, number: exchange.number }, exchange.advance(&self.states));
+        let with = ExchangeId { peer, number: exchange.number };
+        let steps = exchange.advance(&self.states);
         self.schedule.defer(peer, exchange.take_deferred());
         let walked: Vec<Partition> = exchange.walks().collect();
         for (_, other) in self.exchanges.iter_mut().filter(|(other, _)| **other != peer) {
@@ -167,7 +168,8 @@ impl Repair {
             }
             ExchangeAction::Ingest { tag, partition, rows } => {
                 // This needs no deadline: the rows become durable or are refused, or the store fails.
-                let (deadline, purpose) = (NEVER, CallPurpose::Ingest { with, tag });
+                let deadline = NEVER;
+                let purpose = CallPurpose::Ingest { with, tag };
                 let request_id = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline, purpose });
                 out.push(RepairEffect::Ingest { request_id, partition, rows });
             }
@@ -178,7 +180,8 @@ impl Repair {
     fn settle(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
         let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
         let id = ExchangeId { peer, number: exchange.number };
-        let (verdicts, released) = (std::mem::take(&mut exchange.verdicts), std::mem::take(&mut exchange.released));
+        let verdicts = std::mem::take(&mut exchange.verdicts);
+        let released = std::mem::take(&mut exchange.released);
         let behind_there: BTreeSet<Partition> =
             verdicts.iter().filter_map(|(of, _)| exchange.behind_there.take(of)).collect();
         if exchange.is_over() {
@@ -212,7 +215,8 @@ impl Repair {
     /// Ends a snapshot. The response is not awaited, because an unused snapshot also ends by itself.
     fn release(&mut self, to: NodeId, cut: CutId, out: &mut Vec<RepairEffect>) {
         if to == self.me || self.alive.contains(&to) {
-            let (request_id, request) = (self.calls.fresh_id(), PeerRequest::Repair(RepairRequest::Release(cut)));
+            let request_id = self.calls.fresh_id();
+            let request = PeerRequest::Repair(RepairRequest::Release(cut));
             out.push(RepairEffect::Request { to, request_id, deadline: self.now + CALL_MAX, request });
         }
     }

@@ -269,7 +269,8 @@ impl Exchange {
             }
         };
 
-        let (mut differing, is_purging) = (VecDeque::new(), here.is_purging || there.is_purging);
+        let mut differing = VecDeque::new();
+        let is_purging = here.is_purging || there.is_purging;
         for (partition, (ours, theirs)) in
             std::mem::take(partitions).into_iter().zip(here.roots.into_iter().zip(there.roots))
         {

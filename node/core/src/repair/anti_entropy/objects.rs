@@ -80,7 +80,8 @@ impl Objects {
         let (cases, steps) = Default::default();
         let mut objects = Self { page, todo: differing.into(), cases, steps, cases_count: 0, light_count: 0, merging };
         if new.len() >= if merging.is_transfer { 1 } else { INGESTED_ROWS_MIN } {
-            let (tag, partition) = (Tag::Object(page, 0), page.partition);
+            let tag = Tag::Object(page, 0);
+            let partition = page.partition;
             objects.steps.push_back(ExchangeAction::Ingest { tag, partition, rows: new.clone() });
             objects.cases.insert(0, Case::Ingesting(new));
         } else {
@@ -202,7 +203,8 @@ impl Objects {
     }
 
     fn ask(&mut self, side: ExchangeSide, number: u32, request: ReplicaRequest) {
-        let (tag, request) = (Tag::Object(self.page, number), Box::new(PeerRequest::Replica(request)));
+        let tag = Tag::Object(self.page, number);
+        let request = Box::new(PeerRequest::Replica(request));
         self.steps.push_back(ExchangeAction::Request { side, tag, request });
     }
 }

@@ -82,7 +82,8 @@ impl WalkPage {
 
     /// Pairs the peer's rows with this node's that it has not matched. Returns `None` if the response is malformed.
     pub(super) fn differences(&self, packed: &[u8], matched: &[u8], cx: &mut RowsContext<'_>) -> Option<Objects> {
-        let (partition, rows) = (self.id.partition, unpack_rows(packed)?);
+        let partition = self.id.partition;
+        let rows = unpack_rows(packed)?;
         if matched.len() != self.positions.len().div_ceil(8) || !rows.is_sorted_by(|a, b| a.0 < b.0) {
             return None;
         }
@@ -90,7 +91,8 @@ impl WalkPage {
             self.positions.iter().enumerate().filter(|(index, _)| matched[index / 8] >> (index % 8) & 1 == 0);
         let mut ours: BTreeSet<&Bytes> = unmatched.map(|(_, position)| position).filter(|at| self.covers(at)).collect();
 
-        let (mut differing, mut new) = (Vec::new(), Vec::new());
+        let mut differing = Vec::new();
+        let mut new = Vec::new();
         for (position, object) in rows {
             let key = RowKey::at(partition, &position).filter(|_| self.covers(&position))?;
             if key.place().partition(partition.class) != partition {

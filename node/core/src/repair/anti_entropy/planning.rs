@@ -69,7 +69,8 @@ impl Repair {
                 && !Rule::CopiesNothingBack.is_broken()
         };
         let leftovers = partitions.iter().copied().filter(is_leftover).collect();
-        let (optional, overdue) = (self.schedule.take_optional(node), self.schedule.overdue(node));
+        let optional = self.schedule.take_optional(node);
+        let overdue = self.schedule.overdue(node);
         Plan {
             todo: partitions,
             mutual,

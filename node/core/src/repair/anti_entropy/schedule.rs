@@ -109,7 +109,8 @@ impl Schedule {
     pub(crate) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
         let due_at = now + self.soonish();
         let peer = self.peers.or_default(&node);
-        (peer.is_alive, peer.returned_at) = (true, now);
+        peer.is_alive = true;
+        peer.returned_at = now;
         peer.failures_count = 0;
         peer.due_at = peer.began_at.map_or(due_at, |began| due_at.max(began + GAP_MIN));
     }
@@ -383,7 +384,8 @@ mod tests {
     #[test]
     fn a_peer_is_due_when_it_comes_and_then_once_a_period_and_never_while_it_is_away() {
         let mut schedule = schedule();
-        let (now, soon) = (Instant(0), Instant(SOON_US_MAX));
+        let now = Instant(0);
+        let soon = Instant(SOON_US_MAX);
         assert_eq!(schedule.take(soon, NOBODY), None);
         schedule.peer_reachable(now, A);
         assert_eq!(schedule.take(soon, NOBODY), Some((A, vec![partition(1), partition(2)])));
@@ -400,7 +402,8 @@ mod tests {
     #[test]
     fn anti_entropy_exchanges_for_lost_writes_take_only_a_part_of_the_time() {
         let mut schedule = schedule();
-        let (began, took) = (Instant(SOON_US_MAX), Duration::from_secs(2));
+        let began = Instant(SOON_US_MAX);
+        let took = Duration::from_secs(2);
         schedule.peer_reachable(Instant(0), A);
         schedule.take(began, NOBODY).unwrap();
         schedule.suspect(began, A, [partition(1)]);
@@ -414,7 +417,8 @@ mod tests {
     #[test]
     fn a_first_exchange_with_a_peer_that_was_catching_up_does_not_wait_for_the_next_period() {
         let mut schedule = schedule();
-        let (now, exchange) = (Instant(SOON_US_MAX), ExchangeId { peer: A, number: 1 });
+        let now = Instant(SOON_US_MAX);
+        let exchange = ExchangeId { peer: A, number: 1 };
         schedule.peer_reachable(Instant(0), A);
         schedule.take(now, NOBODY).unwrap();
         schedule.record_verdict(now, exchange, partition(1), PartitionVerdict::Clean);

@@ -107,7 +107,8 @@ impl<T> RowServer<T> {
             return vec![refuse(from, Refusal::Malformed)];
         }
         self.last += 1;
-        let (id, mut out) = (self.last, Vec::new());
+        let id = self.last;
+        let mut out = Vec::new();
         let mut by_cell: SortedMap<CellId, Vec<Partition>> = SortedMap::new();
         for of in shown.shown.iter() {
             by_cell.or_default(&CellPlace::of(*of, self.cells_count)).push(*of);
@@ -308,7 +309,8 @@ mod tests {
         let page = |spans: &[[&'static str; 2]], bytes_max| {
             let spans =
                 spans.iter().map(|[from, to]| KeySpan { from: (*from).into(), to: Some((*to).into()) }).collect();
-            let (partition, cut) = (partition(1), CutId(0));
+            let partition = partition(1);
+            let cut = CutId(0);
             RepairRequest::Page(
                 PageRequest { partition, cut, first_cut: cut, level: 0, spans, have: None, bytes_max }.into(),
             )

@@ -95,7 +95,8 @@ impl Walk {
         let upper = self.open.range((1, Bytes::new())..).next().filter(|_| cut.ranges_left > 0);
         let level = upper.map_or(0, |((level, _), _)| *level);
 
-        let (mut spans, mut taken) = (Vec::new(), Amount::default());
+        let mut spans = Vec::new();
+        let mut taken = Amount::default();
         for (_, open) in self.open.range((level, Bytes::new())..).take_while(|((of, _), _)| *of == level) {
             let size = if level == 0 { open.size } else { UPPER_SPAN_SIZE };
             taken =

@@ -224,7 +224,8 @@ mod tests {
 
     /// Lets two steps end after one second with `requests_count` requests. Returns the throttle and the stride.
     fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
-        let (mut yielding, now) = (Yielding::new(usize::MAX), Instant::default() + ms(1_000));
+        let mut yielding = Yielding::new(usize::MAX);
+        let now = Instant::default() + ms(1_000);
         for _ in 0..30 {
             yielding.paged(now, PEER, Duration::ZERO);
         }
@@ -237,9 +238,11 @@ mod tests {
 
     #[test]
     fn a_request_for_roots_gets_the_time_that_flushes_take() {
-        let (with, side) = (ExchangeId { peer: PEER, number: 0 }, ExchangeSide::There);
+        let with = ExchangeId { peer: PEER, number: 0 };
+        let side = ExchangeSide::There;
         let purpose = |tag| CallPurpose::Exchange { with, side, tag };
-        let (mut yielding, began) = (Yielding::new(usize::MAX), Instant::default());
+        let mut yielding = Yielding::new(usize::MAX);
+        let began = Instant::default();
         let send = |flush_s| {
             let patience = yielding.patience(PEER, &purpose(Tag::Roots));
             let call = RepairCall { to: PEER, began, deadline: began + patience, purpose: purpose(Tag::Roots) };
@@ -274,7 +277,8 @@ mod tests {
 
     #[test]
     fn the_pages_in_flight_fit_a_narrow_link_and_the_configured_rate() {
-        let (mut yielding, now) = (Yielding::new(usize::MAX), Instant(0));
+        let mut yielding = Yielding::new(usize::MAX);
+        let now = Instant(0);
         let mut page_on = |bytes_per_s: f64| {
             let Stride { pages_max, bytes_max, .. } = yielding.stride(now, PEER);
             let took = Duration::from_secs_f64(pages_max as f64 * f64::from(bytes_max) / bytes_per_s);

@@ -34,7 +34,8 @@ impl Pace {
     pub(crate) fn on_response(&mut self, after: Duration) {
         self.span_count += 1;
         if self.span_count > SPAN {
-            (self.least, self.span_count) = ([Duration::MAX, self.least[0]], 1);
+            self.least = [Duration::MAX, self.least[0]];
+            self.span_count = 1;
         }
         self.least[0] = self.least[0].min(after);
         self.responses_count += 1;

@@ -78,7 +78,8 @@ impl PendingHandoffs {
         let cursors = self.cursors.range_mut((target, first)..).take_while(|((of, _), _)| *of == target);
         let ((_, partition), cursor) = cursors.min_by_key(|(_, cursor)| cursor.reading)?;
         self.readings_count += 1;
-        (cursor.reading, cursor.is_renewed) = (self.readings_count, false);
+        cursor.reading = self.readings_count;
+        cursor.is_renewed = false;
         Some((*partition, cursor.after))
     }
 
@@ -89,9 +90,11 @@ impl PendingHandoffs {
             cursor.after = cursor.after.max(stretch.through);
         }
         if stretch.finished {
-            (cursor.lap_end, cursor.laps_count) = (None, 0);
+            cursor.lap_end = None;
+            cursor.laps_count = 0;
         } else if stretch.through >= *cursor.lap_end.get_or_insert(stretch.limit) {
-            (cursor.lap_end, cursor.laps_count) = (Some(stretch.limit), cursor.laps_count + 1);
+            cursor.lap_end = Some(stretch.limit);
+            cursor.laps_count = cursor.laps_count + 1;
         }
 
         let progress = match (stretch.finished && !cursor.is_renewed, cursor.laps_count >= LAPS_MAX) {

@@ -64,7 +64,8 @@ impl Repair {
             return self.review_fetch(partition);
         }
 
-        let (gateway, far) = (self.gateway(partition), &self.regions.map.far);
+        let gateway = self.gateway(partition);
+        let far = &self.regions.map.far;
         let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
         let is_late_enough = self.schedule.began_at(peer) >= fetch.since + GRACE;
         let may_retry = self.now < fetch.since + RETRIES_FOR;
@@ -83,7 +84,9 @@ impl Repair {
 
     /// Ends a fetch without sources. Lets waiting walks begin, or plans the next walk with the gateway.
     pub(super) fn review_fetch(&mut self, partition: Partition) {
-        let (now, gateway, map) = (self.now, self.gateway(partition), &self.regions.map);
+        let now = self.now;
+        let gateway = self.gateway(partition);
+        let map = &self.regions.map;
         let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
         let holds = |node: NodeId| map.holders_of(partition).any(|holder| holder == node);
         fetch.sources.retain(|node| map.is_far(*node) && self.alive.contains(node) && holds(*node) && holds(self.me));

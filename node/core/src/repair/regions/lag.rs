@@ -81,7 +81,8 @@ impl Repair {
         if !self.is_in_other_set(partition, peer) {
             return self.schedule.suspect(self.now, peer, [partition]);
         }
-        let (region, after) = (self.regions.map.far[&peer].clone(), self.exchanges_count);
+        let region = self.regions.map.far[&peer].clone();
+        let after = self.exchanges_count;
         self.plan_backlog(partition, &region);
         self.regions.backlogs.entry((partition, region)).or_insert(RegionBacklog { since: self.now, after }).after =
             after;

@@ -94,7 +94,8 @@ impl<T> WriteQueue<T> {
             return Some(Passage::Reserve);
         }
 
-        let (tenant, bytes) = (Tenant::from(incoming.tenant), incoming.request.written_bytes().unwrap_or(0));
+        let tenant = Tenant::from(incoming.tenant);
+        let bytes = incoming.request.written_bytes().unwrap_or(0);
         let share = (store.reserve_bytes() / RESERVE_SHARES).max(WINDOW_BYTES_MIN);
         let share = if fills_wal { share.min(self.window.bytes()) } else { share };
         let (taken, passage) = match kind {
@@ -126,7 +127,8 @@ impl<T> WriteQueue<T> {
         if self.waiting.is_empty() {
             self.expiry_at = now + EXPIRY_PERIOD;
         }
-        let (tenant, bytes) = (Tenant::from(incoming.tenant), memory_of(&incoming.request));
+        let tenant = Tenant::from(incoming.tenant);
+        let bytes = memory_of(&incoming.request);
         self.meter.delayed(tenant, Resource::Writes);
         // The repair of an object that is far above its limit must fit, too.
         self.waiting.push_sized(tenant, (until, incoming), bytes.min(QUEUE_BYTES_MAX));

@@ -194,7 +194,8 @@ mod tests {
     #[test]
     fn a_removal_cannot_be_repeated_without_end() {
         let live = delta(1, &Operation::Enable, &Object::default());
-        let (delete, mut space) = (delta(2, &Operation::Delete, &live), LastSpace::default());
+        let delete = delta(2, &Operation::Delete, &live);
+        let mut space = LastSpace::default();
         assert!(
             (0..1_000).any(|_| {
                 space.admit(write_to(&key(), DiskSpace::Low, 1), &merge(&live, &delete), &delete).is_err()
@@ -209,7 +210,8 @@ mod tests {
             let update = Operation::MapUpdate { field: field.into(), operation: Box::new(Operation::Put { value }) };
             delta(n, &update, &Object::default())
         };
-        let (map, mut space) = (merge(&put(1, "a"), &put(2, "b")), LastSpace::default());
+        let map = merge(&put(1, "a"), &put(2, "b"));
+        let mut space = LastSpace::default();
         let mut is_taken = |removal: &Operation| {
             space.admit(write_to(&key(), DiskSpace::Scarce, 1), &map, &delta(3, removal, &map)).is_ok()
         };
@@ -221,15 +223,15 @@ mod tests {
     fn removals_that_free_less_than_their_entry_for_tombstone_gc_are_limited() {
         let key = RowKey::new(key().partition(), &Place { key: "k".repeat(500).into(), ..key().place() });
         let live = delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
-        let (delete, mut space) = (delta(2, &Operation::Delete, &live), LastSpace::default());
+        let delete = delta(2, &Operation::Delete, &live);
+        let mut space = LastSpace::default();
         assert!((0..5_000).any(|_| space.admit(write_to(&key, DiskSpace::Scarce, 1), &live, &delete).is_err()));
     }
 
     #[test]
     fn removals_that_make_rows_larger_are_limited_for_each_principal() {
-        let [counter, value] =
-            [Operation::CounterAdd { by: 1 }, Operation::Put { value: Value::json("1".repeat(100)) }]
-                .map(|write| delta(1, &write, &Object::default()));
+        let counter = delta(1, &Operation::CounterAdd { by: 1 }, &Object::default());
+        let value = delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
         let mut space = LastSpace::default();
         let mut deletes = |free_space, tenant, live: &Object| {
             space.admit(write_to(&key(), free_space, tenant), live, &delta(2, &Operation::Delete, live)).is_ok()
@@ -245,8 +247,11 @@ mod tests {
     fn a_tenant_that_fills_a_scarce_disk_may_only_overwrite_and_remove_and_others_go_on() {
         // A value that has expired takes space, too.
         let value = Value { expires_at: Some(WallTime(0)), ..Value::json("1".repeat(1 << 20)) };
-        let (replace, nothing, key) = (Operation::Replace { value }, Object::default(), key());
-        let (row, mut space) = (delta(1, &replace, &nothing), LastSpace { stores_count: 4, ..LastSpace::default() });
+        let replace = Operation::Replace { value };
+        let nothing = Object::default();
+        let key = key();
+        let row = delta(1, &replace, &nothing);
+        let mut space = LastSpace { stores_count: 4, ..LastSpace::default() };
         let mut taken_count = |credential, subject, current: &Object, delta: &Object| {
             let write = RowWrite {
                 tenant: Some(Tenant { subject, ..Tenant::of(credential) }),

@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_for_a_while_after_many_slow_syncs_but_not_after_one_pause() {
-        let (mut window, mut now) = (WalWindow::default(), Instant(0));
+        let mut window = WalWindow::default();
+        let mut now = Instant(0);
         let verdicts = [9_000, 1, 600, 600, 600, 1].map(|ms| {
             window.appended(now, Lsn(1));
             now = now + Duration::from_millis(ms);
@@ -103,7 +104,8 @@ mod tests {
 
     #[test]
     fn the_window_follows_the_rate_and_the_latency_of_the_disk() {
-        let (mut window, mut now) = (WalWindow::default(), Instant(0));
+        let mut window = WalWindow::default();
+        let mut now = Instant(0);
         for (latency_us, bytes_per_us, wanted_ms) in [(1_000, 500, 24..26), (1_000, 8, 24..26), (60_000, 100, 120..300)]
         {
             let mut delay_us = 0;

@@ -19,7 +19,8 @@ impl Bench {
 
 #[test]
 fn a_principal_cannot_queue_more_flush_debt_than_two_memtables_hold() {
-    let (mut bench, large) = (Bench::new(), large());
+    let mut bench = Bench::new();
+    let large = large();
     let taken_count = (1..1_000).take_while(|key| {
         bench.touch(HOG, *key, &large);
         bench.replica.writes.len() == 0
@@ -49,7 +50,8 @@ fn the_deltas_of_one_key_cannot_fill_a_memtable() {
 
 #[test]
 fn an_object_counts_once_however_often_it_is_written() {
-    let (mut bench, large) = (Bench::new(), large());
+    let mut bench = Bench::new();
+    let large = large();
     for _ in 0..1_000 {
         bench.touch(HOG, 1, &large);
     }
@@ -61,7 +63,8 @@ fn a_replica_that_reads_no_rows_flushes_heavy_objects_early_and_without_rest() {
     let mut bench = Bench::new();
     let leases = StoreLeases { incarnation: Actor(9), lsns_end: u64::MAX };
     bench.replica.stored(bench.now, StoreDone::Leased(leases), &mut bench.out);
-    let (weight, delta) = (1 << 20, field(1, 1).encode());
+    let weight = 1 << 20;
+    let delta = field(1, 1).encode();
     for key in 1..=4 * (StoreBudget::default().bytes / weight) as u32 {
         bench.request(HOG, ReplicaRequest::Apply { place: place(key), delta: delta.clone(), cause: ApplyCause::Write });
         for effect in bench.replica.store_effects().collect::<Vec<_>>() {

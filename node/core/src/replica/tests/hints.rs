@@ -34,14 +34,16 @@ fn a_hint_that_is_handed_on_is_stored_and_reported_unless_its_actor_has_ended() 
 }
 
 fn check_share(operation: &Operation) {
-    let (mut bench, delta) = (Bench::new(), delta(1, operation, &Object::default()).encode());
+    let mut bench = Bench::new();
+    let delta = delta(1, operation, &Object::default()).encode();
     bench.replica.last_space.stores_count = 16;
     bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Scarce), &mut bench.out);
     let mut is_refused = |from, key| {
         bench.out.clear();
         bench.now.instant = bench.now.instant + PAST;
         let request = ReplicaRequest::StoreHint { target: NodeId(2), place: place(key), delta: delta.clone() };
-        let (deadline, tenant) = (bench.now.instant + Duration::from_secs(60), Some(Tenant::of(from)));
+        let deadline = bench.now.instant + Duration::from_secs(60);
+        let tenant = Some(Tenant::of(from));
         let incoming = IncomingRequest::new(from, deadline, hint_partition(PARTITION), tenant, request);
         bench.replica.handle_request(bench.now, incoming, &mut bench.out);
         bench.responses(from) == [&PeerResponse::Refused(Refusal::Full)]

@@ -39,7 +39,8 @@ fn a_thousand_subjects_read_as_many_rows_and_pages_at_a_time_as_two() {
 
 #[test]
 fn a_principal_with_large_rows_reads_one_at_a_time_while_another_one_reads() {
-    let (mut bench, large) = (Bench::new(), large());
+    let mut bench = Bench::new();
+    let large = large();
     for key in 1..=100 {
         bench.get(HOG, key);
     }
@@ -145,7 +146,8 @@ fn a_watch_loads_no_row_without_a_quantum_and_holds_up_no_vote() {
 
 #[test]
 fn requests_that_have_waited_for_their_row_twice_stay_before_the_later_ones_of_their_key() {
-    let (mut replica, tenant) = (Bench::new().replica, Tenant::of(HOG));
+    let mut replica = Bench::new().replica;
+    let tenant = Tenant::of(HOG);
     replica.quantum.begin(0);
     for (now, from) in [(1, 3), (1, 4), (2, 1), (2, 2)] {
         let request = ReplicaRequest::Get { place: place(0), have: None, bytes_max: None, footprint: None };

@@ -13,7 +13,8 @@ fn while_space_is_scarce_deletes_that_lengthen_their_rows_are_limited() {
     };
     let large =
         Ledger { version: Version(u64::MAX), fence: Version(u64::MAX), dropped: Stamp(u64::MAX), ..Ledger::default() };
-    let (live, deleted) = (state(1, Some(Value::json("1")), Ledger::default()), state(2, None, large));
+    let live = state(1, Some(Value::json("1")), Ledger::default());
+    let deleted = state(2, None, large);
     assert!(deleted.encode().len() > live.encode().len());
 
     let mut bench = Bench::new();

@@ -54,7 +54,8 @@ fn busy_writers_share_the_window_of_the_wal_and_a_small_write_passes_them() {
     for _ in 0..2 {
         bench.sync();
     }
-    let [hog, other] = [HOG, OTHER].map(|tenant| bench.responses(tenant).len());
+    let hog = bench.responses(HOG).len();
+    let other = bench.responses(OTHER).len();
     assert!(hog + other == 10 && hog.abs_diff(other) <= 2, "{hog} and {other}");
 }
 
@@ -124,7 +125,8 @@ fn votes_get_room_by_weight_while_other_writes_wait_for_a_flush() {
 #[test]
 fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     let mut bench = Bench::new();
-    let (tenant, deadline) = (Tenant::of(HOG), bench.now.instant + Duration::from_secs(60));
+    let tenant = Tenant::of(HOG);
+    let deadline = bench.now.instant + Duration::from_secs(60);
     let evicted = IncomingRequest::new(HOG, deadline, PARTITION, Some(tenant), new(place(100), 1));
     bench.replica.writes.push(bench.now.instant, evicted, &mut bench.out);
     bench.replica.resume(bench.now, tenant, &mut bench.out);
@@ -133,7 +135,8 @@ fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     for key in 0..15 {
         bench.request(HOG, accepted(place(key), 1_000_000));
     }
-    let (waiting_count, before) = (bench.replica.writes.len(), bench.replica.store.last_appended());
+    let waiting_count = bench.replica.writes.len();
+    let before = bench.replica.store.last_appended();
     bench.complete(&Object::default());
     assert!(waiting_count > 0 && bench.replica.store.last_appended() > before);
     assert!(bench.replica.writes.take_all().all(|write| matches!(write.request, ReplicaRequest::Apply { .. })));
@@ -142,7 +145,8 @@ fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
 #[test]
 fn released_writes_whose_rows_were_evicted_leave_room_for_a_small_one() {
     let mut bench = Bench::with(SMALL);
-    let (tenant, deadline) = (Tenant::of(HOG), bench.now.instant + Duration::from_secs(60));
+    let tenant = Tenant::of(HOG);
+    let deadline = bench.now.instant + Duration::from_secs(60);
     for key in 100..200 {
         let evicted = IncomingRequest::new(HOG, deadline, PARTITION, Some(tenant), new(place(key), 200_000));
         bench.replica.writes.push(bench.now.instant, evicted, &mut bench.out);

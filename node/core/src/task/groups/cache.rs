@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_full_cache_drops_its_oldest_rows() {
-        let (mut cache, count) = (GroupCache::default(), (BYTES_MAX / ROW_BYTES) as u64);
+        let mut cache = GroupCache::default();
+        let count = (BYTES_MAX / ROW_BYTES) as u64;
         let id = |number| GroupId(u128::from(number).to_le_bytes());
         for number in 0..=count {
             cache.insert(id(number), CachedGroup { group: None, number, began: Now::default() });

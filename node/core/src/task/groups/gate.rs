@@ -93,7 +93,8 @@ pub(crate) type GateVerdict = Result<Validity, RequestError>;
 
 impl GroupNeed {
     pub(super) fn action(&self) -> Action<'_> {
-        let (collection, key) = (self.collection.as_deref(), self.key.as_deref());
+        let collection = self.collection.as_deref();
+        let key = self.key.as_deref();
         Action { right: self.right, keyspace: &self.keyspace, collection, key }
     }
 
@@ -167,7 +168,9 @@ impl GroupGate {
     pub(super) fn check(&mut self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         self.end_wait(number);
         let GatedRequest { account, need, deadline, .. } = self.requests.get(&number)?;
-        let (id, tenant, deadline) = (need.group, account.tenant(), *deadline);
+        let id = need.group;
+        let tenant = account.tenant();
+        let deadline = *deadline;
         let has_earlier = |queue: &GroupQueue| queue.waiting.range((tenant, 0)..(tenant, number)).next().is_some();
         let is_behind = self.queues.get(&id).is_some_and(has_earlier) && !Rule::GatedRequestsKeepOrder.is_broken();
         let verdict = self.verdict(cluster, number).filter(|_| !is_behind);
@@ -198,7 +201,8 @@ impl GroupGate {
 
     /// Plans the next check of a watch that was just allowed.
     pub(super) fn check_later(&mut self, cluster: ClusterView<'_>, number: u64, validity: Validity) {
-        let (left, lifetime) = (validity.left(cluster), validity.lifetime);
+        let left = validity.left(cluster);
+        let lifetime = validity.lifetime;
         let after = left.saturating_sub(lifetime / 2).max(lifetime / CHECKS_COUNT);
         self.set_timer(number, Some(cluster.now.instant + after));
     }
@@ -233,7 +237,8 @@ impl GroupGate {
         let result = if Rule::FailedReadsDenyNothing.is_broken() { result.or(Ok(None)) } else { result };
         let error = result.map(|group| self.cache.insert(id, CachedGroup { group, number: read.number, began })).err();
 
-        let (mut decided, mut blocked) = (Vec::new(), None);
+        let mut decided = Vec::new();
+        let mut blocked = None;
         queue.waiting.retain(|&(tenant, number), _| {
             // The payer's own limits fail no other tenant.
             let fails = |error: &RequestError| {

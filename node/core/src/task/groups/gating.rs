@@ -52,7 +52,8 @@ impl Gated {
         let Some(need) = self.need.take().filter(|_| cx.reservation.grow_to(OP_BYTES)) else {
             return cx.respond(Err(OVERLOADED));
         };
-        let (account, deadline) = (cx.client.account.clone(), cx.client.deadline);
+        let account = cx.client.account.clone();
+        let deadline = cx.client.deadline;
         cx.gate.requests.insert(cx.id.0, GatedRequest { account, deadline, need, timer: None });
         self.check(cx);
     }

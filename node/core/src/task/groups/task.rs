@@ -174,7 +174,8 @@ impl GroupTask {
     ) -> Result<(), RequestError> {
         let PlannedChange { id, mut change, idempotency_key, note, policy } = plan;
         let tried = apply(value, &change, cx.cluster.now.wall).map_err(RequestError::Group)?;
-        let [before, after] = [value, Some(&tried)].map(|value| value.and_then(Group::decode).unwrap_or_default());
+        let before = value.and_then(Group::decode).unwrap_or_default();
+        let after = Group::decode(&tried).unwrap_or_default();
         if let RowChange::Change { by, change, .. } = &mut change {
             if let Some(role) = change.role().filter(|role| !policy.has_role(&after.kind, role)) {
                 let reason = format!("the policy has no role `{role:.32}` for members of a `{}`", after.kind);
@@ -259,7 +260,8 @@ impl GroupTask {
 
 impl RowRequest {
     fn start(self, cx: &mut TaskContext<'_>) {
-        let (Self { index, key, change, idempotency_key, is_optional }, now) = (self, cx.cluster.now);
+        let Self { index, key, change, idempotency_key, is_optional } = self;
+        let now = cx.cluster.now;
         let deadline =
             if is_optional { (now.instant + ROW_WITHIN).min(cx.client.deadline) } else { cx.client.deadline };
         let read = if now.instant < deadline { row_read(cx.cluster, key) } else { Err(NO_ROW) };

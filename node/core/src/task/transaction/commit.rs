@@ -163,7 +163,8 @@ impl TwoPhaseCommit {
     fn begin(&mut self, cx: &mut TaskContext<'_>, awaited: Option<(AttemptId, Instant)>) -> TransactionEnd {
         let overdue = awaited.filter(|(_, due_at)| *due_at <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
         let left = cx.client.deadline.since(cx.cluster.now.instant);
-        let [blocking_ms, recovery_ms] = [self.blocking_timeout.min(left), left].map(|time| time.as_millis() as u64);
+        let blocking_ms = self.blocking_timeout.min(left).as_millis() as u64;
+        let recovery_ms = left.as_millis() as u64;
         let timeouts = AttemptTimeouts { blocking_ms, recovery_ms };
         let step =
             TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), overdue, timeouts };
@@ -176,7 +177,8 @@ impl TwoPhaseCommit {
         self.attempt_began = cx.cluster.now.instant;
         self.prepared.clear();
         for (index, KeyAction { place, kind, fence }) in self.transaction.actions.iter().cloned().enumerate() {
-            let (anchor, arrived) = (self.anchor.clone(), self.arrived);
+            let anchor = self.anchor.clone();
+            let arrived = self.arrived;
             let step = TransactionStep::Prepare { anchor, attempt, arrived, kind, fence };
             let call = step_call(cx, &place, self.transaction.idempotency_key, step);
             self.round.send(cx, index, Call { deadline: self.give_up_at, ..call });
@@ -188,7 +190,8 @@ impl TwoPhaseCommit {
     /// Keeps what a `Prepare` or a read has found for the action at `index`.
     fn note(&mut self, index: usize, response: &ClientResponse) -> Result<(), RequestError> {
         if let CommitStage::Reading(results) = &mut self.stage {
-            let (state, result) = (state_in(response)?, &mut results[index]);
+            let state = state_in(response)?;
+            let result = &mut results[index];
             result.value = state.expiring_value().filter(|_| state.version() == result.version);
         } else if let CommitStage::Preparing(_, refused) = &mut self.stage {
             let ClientResponse::Stepped(stepped) = response else { return Err(RequestError::Unsupported) };

@@ -76,7 +76,8 @@ impl JsonTransaction {
         };
 
         let list = list.as_ref().map_or(text, |list| list.get().as_bytes());
-        let (actual, max) = (minify::items_count(list).map_err(invalid)? as u64, ACTIONS_COUNT_MAX as u64);
+        let actual = minify::items_count(list).map_err(invalid)? as u64;
+        let max = ACTIONS_COUNT_MAX as u64;
         if actual > max {
             return Err(RequestError::Limit { limit: "transaction_actions".into(), actual, max });
         }
@@ -97,7 +98,8 @@ impl JsonTransaction {
             .map(|result| result.value.clone().map(|value| View::Register { values: vec![value] }))
             .collect();
         let documents = self.actions.iter().zip(results).zip(&views).map(|((action, result), view)| {
-            let (Address { collection, key, .. }, version) = (&action.address, result.version);
+            let Address { collection, key, .. } = &action.address;
+            let version = result.version;
             let record = view
                 .as_ref()
                 .map(|view| Whole::new(collection, key, view, None).versioned(Versioning::new(version, None)));
@@ -114,7 +116,8 @@ impl JsonTransaction {
     }
 
     pub(super) fn problem(&self, unmet: &[UnmetAction]) -> Problem {
-        let (mut reasons, mut documents) = (Vec::new(), Vec::new());
+        let mut reasons = Vec::new();
+        let mut documents = Vec::new();
         for &UnmetAction { index, unmet } in unmet {
             let Some(JsonAction { at, .. }) = self.actions.get(usize::from(index)) else { return Problem::senseless() };
             reasons.push(format!("{at}: {unmet}"));
@@ -157,7 +160,8 @@ fn read_action(item: &RawValue, now: WallTime) -> Result<JsonAction, String> {
 }
 
 fn read_write(mut members: JsonMembers, condition: Option<Condition>, now: WallTime) -> Result<Change, String> {
-    let (expires_in, expires_at) = (take(&mut members, "expires_in")?, take(&mut members, "expires_at")?);
+    let expires_in = take(&mut members, "expires_in")?;
+    let expires_at = take(&mut members, "expires_at")?;
     let expiry = WriteParameters { expires_in, expires_at, ..WriteParameters::default() }
         .expiry(now)
         .map_err(Problem::into_detail)?;

@@ -89,7 +89,8 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     }
 
     caller.held.add(Some(account.reservation()));
-    let (read_bytes, text_bytes) = (AtomicUsize::new(0), AtomicUsize::new("[]".len()));
+    let read_bytes = AtomicUsize::new(0);
+    let text_bytes = AtomicUsize::new("[]".len());
     let responses = items.into_iter().map(async |item| {
         let item =
             item.and_then(|item| if account.has_capacity(1) { Ok(item) } else { Err(no_capacity(&account).into()) });

@@ -74,7 +74,8 @@ pub(super) async fn watch(
     scope: ScanScope,
     from: WatchFrom,
 ) -> Result<Response, Problem> {
-    let (is_whole, is_new) = (scope.spans_partitions(), !matches!(from, WatchFrom::Position(_)));
+    let is_whole = scope.spans_partitions();
+    let is_new = !matches!(from, WatchFrom::Position(_));
     let opening = if from == WatchFrom::Now { "event: caught_up\ndata: {}\n" } else { "" };
     let collection =
         if let ScanScope::Collection(name) | ScanScope::Subtree(name) = scope { name } else { Bytes::new() };
@@ -86,7 +87,8 @@ pub(super) async fn watch(
         Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, is_whole, from).map_err(Problem::request)?;
 
     // The node counts the partitions of a keyspace only when they are listed, which can take long.
-    let (streams, count) = (&*caller.site.keyspace_streams, if is_whole { PARTITIONS_COUNT.into() } else { 1 });
+    let streams = &*caller.site.keyspace_streams;
+    let count = if is_whole { PARTITIONS_COUNT.into() } else { 1 };
     if is_whole {
         WatchDemand { count, is_new }.check(&account, (Arc::strong_count(streams) - 1) * count)?;
     }
@@ -162,9 +164,11 @@ impl ChangeStream {
     /// Appends the position as an id, and ends the event.
     async fn with_id(&mut self, text: String) -> Result<String, Problem> {
         let position = self.watcher.position().clone();
-        let (bytes, write) = (codec::encode(&position).len(), move || format!("id: {position}\n\n"));
+        let bytes = codec::encode(&position).len();
+        let write = move || format!("id: {position}\n\n");
         let id = if bytes <= SHORT_POSITION_BYTES { write() } else { self.caller.beside(bytes, write).await? };
-        (self.position_sent_at, self.is_ahead) = (Some(Instant::now()), false);
+        self.position_sent_at = Some(Instant::now());
+        self.is_ahead = false;
         Ok(text + &id)
     }
 
@@ -173,7 +177,9 @@ impl ChangeStream {
         let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 };
         let mut text = String::new();
         for events in pieces(events, bytes_of) {
-            let (bytes, spec, now) = (events.iter().map(bytes_of).sum(), self.spec, self.caller.now());
+            let bytes = events.iter().map(bytes_of).sum();
+            let spec = self.spec;
+            let now = self.caller.now();
             let texts = Arc::clone(&self.caller.site.event_texts);
             let piece = if let Some(piece) = texts.find(now, &events) {
                 piece

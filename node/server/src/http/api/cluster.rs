@@ -61,7 +61,8 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
     caller.authorize(Some(Right::Read)).await?;
     let metrics = caller.site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
     let hottest = metrics.hottest.iter().map(|(keyspace, hot)| {
-        let (collection, key) = (Name::of(&hot.collection), hot.key.as_ref().map(Name::of));
+        let collection = Name::of(&hot.collection);
+        let key = hot.key.as_ref().map(Name::of);
         json!({ "keyspace": keyspace, "collection": collection, "key": key, "share": hot.share })
     });
     let largest = metrics.largest.iter().map(|(keyspace, one)| {

@@ -60,10 +60,13 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
         return Err(Problem::request("`from` needs `sorted=true`"));
     }
 
-    let (root, level) = (parameters.below.clone().map(Bytes::from), parameters.level);
+    let root = parameters.below.clone().map(Bytes::from);
+    let level = parameters.level;
     let mut listing = listing_of(parameters)?;
     let mut all = CollectionsPage::<CollectionDocument> { collections: Vec::new(), cursor: None, complete: true };
-    let (until, mut read_bytes, mut names_bytes) = (Instant::now() + WORK_WITHIN, 0, 0);
+    let until = Instant::now() + WORK_WITHIN;
+    let mut read_bytes = 0;
+    let mut names_bytes = 0;
     while let Some((partition, cursor)) = listing.next_scan() {
         let left = limit as usize - all.collections.len();
         let is_full = read_bytes >= READ_BYTES_MAX || (read_bytes > 0 && caller.held.is_full());
@@ -97,7 +100,9 @@ async fn list_sorted(
     let cursor = parameters.cursor.map(|text| text.parse::<Cursor>()).transpose()?;
     let mut cursor = Some(cursor.map_or_else(|| Scan::cursor_before(&least), |cursor| cursor.0));
 
-    let (until, mut names, mut complete) = (Instant::now() + WORK_WITHIN, Vec::<Bytes>::new(), true);
+    let until = Instant::now() + WORK_WITHIN;
+    let mut names = Vec::<Bytes>::new();
+    let mut complete = true;
     loop {
         let rows_count = u32::try_from(limit - names.len()).unwrap_or(u32::MAX).min(SKIPPING_ROWS_COUNT);
         let scan =

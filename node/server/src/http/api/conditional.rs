@@ -192,7 +192,8 @@ impl AddressedObject {
         }
 
         let block_rest = if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
-        let (mut change, expiry) = (change.conditional(terms.condition)?, writing.expiry(caller.now())?);
+        let mut change = change.conditional(terms.condition)?;
+        let expiry = writing.expiry(caller.now())?;
         if expiry.is_some() && !change.can_expire() {
             return Err(Problem::request("in a consistent keyspace, only put, document and patch take an expiry"));
         }

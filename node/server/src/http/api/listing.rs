@@ -179,7 +179,9 @@ pub(super) fn record_of(
         return Ok(None);
     }
 
-    let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
+    let collection = &row.collection;
+    let key = &row.key;
+    let context = row.context.as_ref().map(ToString::to_string);
     let mut text = Vec::with_capacity(row_bytes(row) + MEMBERS_BYTES);
     let written = match (representation, skim) {
         (Representation::Document, Some(skim)) => {
@@ -202,9 +204,11 @@ fn versioned_record(representation: Representation, row: &Row) -> Result<Option<
     let state = Versioned::of(&object).ok_or_else(Problem::senseless)?;
     let Some(value) = state.expiring_value() else { return Ok(None) };
 
-    let (view, versioning) =
-        (View::Register { values: vec![value] }, Versioning::new(state.version(), state.ledger.lease));
-    let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
+    let view = View::Register { values: vec![value] };
+    let versioning = Versioning::new(state.version(), state.ledger.lease);
+    let collection = &row.collection;
+    let key = &row.key;
+    let context = row.context.as_ref().map(ToString::to_string);
     let text = match representation {
         Representation::Document => serde_json::to_string(
             &DocumentRow::new(collection, key, &view, context).expiring(&view, None).versioned(versioning),

@@ -39,7 +39,9 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Response, Problem> {
 pub(super) fn refresh_profile(caller: &HttpCaller) {
     let Some(user) = caller.principal().and_then(|principal| principal.rights.user()) else { return };
     let Some(node) = caller.with_all_rights() else { return };
-    let (id, profile, mut hasher) = (user.id, Profile::from(user.clone()), DefaultHasher::new());
+    let id = user.id;
+    let profile = Profile::from(user.clone());
+    let mut hasher = DefaultHasher::new();
     profile.hash(&mut hasher);
     let hash = hasher.finish();
 
@@ -107,7 +109,9 @@ mod tests {
 
     #[test]
     fn writes_of_profiles_are_bounded_for_each_user_and_for_the_node() {
-        let (mut recent, now, ada) = (RecentProfiles::default(), Instant::now(), UserId([0; 16]));
+        let mut recent = RecentProfiles::default();
+        let now = Instant::now();
+        let ada = UserId([0; 16]);
         assert!(recent.begin(now, ada, 1));
         recent.end(ada, Some(1));
         assert!(!recent.begin(now, ada, 2) && !recent.begin(now + CHANGED_AFTER, ada, 1));

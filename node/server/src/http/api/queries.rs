@@ -39,7 +39,8 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         r,
         level,
     };
-    let (aggregates, is_whole) = (query.aggregates.clone(), query.select.is_empty());
+    let aggregates = query.aggregates.clone();
+    let is_whole = query.select.is_empty();
     let request = DataRequest::Find(Box::new(Find { scan, query, count }));
     let page = listing::page(&caller, &info, r, timeout_ms, request).await?;
 
@@ -51,7 +52,8 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     } else if is_whole {
         return listing::respond(&caller, info.spec, Representation::Document, page.rows, &rest).await;
     } else {
-        let (bytes, rows) = (page.rows.iter().map(listing::row_bytes).sum(), page.rows);
+        let bytes = page.rows.iter().map(listing::row_bytes).sum();
+        let rows = page.rows;
         let rows = caller.beside(bytes, move || selected_json(&rows).map_err(Problem::damaged)).await??;
         caller.held.count_text(rows.len())?;
         format!(r#"{{"rows":{rows},{rest}}}"#)

@@ -88,10 +88,13 @@ impl AddressedObject {
         let object_bytes = object.len();
         let place = self.place.clone();
         let conflict = self.info.spec.conflict();
-        let (shown, now, representation) = (Some(context::text(&context)), caller.now(), reading.r#as);
+        let shown = Some(context::text(&context));
+        let now = caller.now();
+        let representation = reading.r#as;
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
-            let (view, versioning) = (object.client_view(conflict, now), Versioning::of(&object));
+            let view = object.client_view(conflict, now);
+            let versioning = Versioning::of(&object);
             let Place { collection, key, .. } = &place;
             let record = if view == View::Absent {
                 Err(Problem::not_found(weak))
@@ -177,7 +180,8 @@ impl AddressedObject {
         operation: &Operation,
         expiry: WallTime,
     ) -> Result<(), Problem> {
-        let (conflict, now) = (self.info.spec.conflict(), caller.now());
+        let conflict = self.info.spec.conflict();
+        let now = caller.now();
         if !operation.can_expire() {
             return Err(Problem::request(
                 "expires_in, expires_at: only values and the additions of a patch can expire",

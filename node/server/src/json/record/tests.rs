@@ -29,7 +29,8 @@ fn the_natural_form_of_each_type_is_golden() {
         ("x".to_owned(), vec![View::Flag(true), View::Counter(1)]),
     ]);
 
-    let (collection, key) = (Bytes::from_static(b"c"), Bytes::from_static(b"\xfe"));
+    let collection = Bytes::from_static(b"c");
+    let key = Bytes::from_static(b"\xfe");
     let shown: Vec<String> = [register(values), set, View::Counter(-5), View::Flag(true), View::Map(map)]
         .iter()
         .map(|view| lines(&collection, &key, view).unwrap().remove(0))

@@ -310,7 +310,8 @@ mod tests {
 
     #[test]
     fn an_explanation_copies_the_writes_that_it_shows_and_no_others() {
-        let (few, many) = (allocated_bytes(1_000), allocated_bytes(20_000));
+        let few = allocated_bytes(1_000);
+        let many = allocated_bytes(20_000);
         assert!(many < 2 * few, "{many} bytes with 20 times the writes, instead of {few}");
     }
 }

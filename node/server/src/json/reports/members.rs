@@ -23,7 +23,8 @@ pub fn status(status: &Status) -> Json {
 /// Completes the sentence "The node serves ..." if it lacks a majority; `None` if it serves all requests or none.
 pub fn limitation(status: &Status) -> Option<String> {
     let holders = || status.members.iter().filter(|member| member.in_layout);
-    let (count, reached) = (holders().count(), holders().filter(|member| member.is_reachable()).count());
+    let count = holders().count();
+    let reached = holders().filter(|member| member.is_reachable()).count();
     match &status.serving {
         Ok(()) => (count > 0 && 2 * reached <= count).then(|| {
             format!("partly: reaches only {reached} of {count} nodes, so requests that need a majority can fail")

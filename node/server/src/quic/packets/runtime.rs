@@ -217,7 +217,8 @@ mod tests {
     #[tokio::test]
     async fn a_socket_passes_one_round_of_a_flood_at_a_time_and_another_sender_first() {
         let bind = || crate::quic::endpoint::bind("127.0.0.1:0".parse().unwrap(), false).unwrap();
-        let (flooder, other) = (bind(), bind());
+        let flooder = bind();
+        let other = bind();
         let socket = FairSocket { socket: TokioRuntime.wrap_udp_socket(bind()).unwrap(), intake: Mutex::default() };
         let flood = RecvMeta { addr: flooder.local_addr().unwrap(), len: 1_200, stride: 1_200, ..RecvMeta::default() };
         for _ in 0..2_000 {
@@ -225,7 +226,8 @@ mod tests {
         }
         other.send_to(&[1], socket.local_addr().unwrap()).unwrap();
 
-        let (mut buffer, mut metas) = ([0; 1_200], [RecvMeta::default()]);
+        let mut buffer = [0; 1_200];
+        let mut metas = [RecvMeta::default()];
         let mut rounds: Vec<Vec<u8>> = Vec::new();
         poll_fn(|cx| {
             let mut round = Vec::new();

@@ -40,7 +40,9 @@ impl Unacked {
     /// Notes the largest packet number in an acknowledgement of the client.
     pub(super) const fn acknowledged(&mut self, largest: u64) {
         if largest >= self.awaited {
-            (self.count, self.tail_count, self.awaited) = (0, 0, self.next);
+            self.count = 0;
+            self.tail_count = 0;
+            self.awaited = self.next;
         }
     }
 

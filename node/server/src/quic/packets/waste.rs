@@ -336,7 +336,8 @@ mod tests {
 
     #[test]
     fn quic_never_learns_the_reset_tokens_of_a_client() {
-        let (head, token) = ([0x18, 1, 0, 2, 7, 7], [9; RESET_TOKEN_BYTES]);
+        let head = [0x18, 1, 0, 2, 7, 7];
+        let token = [9; RESET_TOKEN_BYTES];
         let parts = [&head[..], &token, &frame(0, 0, 30), &head, &token];
         let mut packet = parts.concat();
         replace_reset_tokens(&mut packet).unwrap();
@@ -347,7 +348,8 @@ mod tests {
 
     #[test]
     fn responses_that_are_never_acknowledged_end_the_connection() {
-        let (ack, ping) = ([0x02, 0, 0, 0, 0, 0], [0x01]);
+        let ack = [0x02, 0, 0, 0, 0, 0];
+        let ping = [0x01];
         let mut waste = Waste::default();
         for number in 1..20_000 {
             waste.sent(number, &ack);

@@ -84,7 +84,9 @@ impl Rig {
             let socket = endpoint::bind("127.0.0.1:0".parse().unwrap(), false).unwrap();
             endpoint::open(socket, None, &SECRET, NodeId(1), number).unwrap()
         };
-        let (server, client, trap) = (open(0), open(1), Trap::default());
+        let server = open(0);
+        let client = open(1);
+        let trap = Trap::default();
         server.set_server_config(Some(server_config(&trap)));
 
         let settings = config::Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Default::default() };
@@ -177,7 +179,8 @@ async fn a_panic_of_quic_ends_only_the_connection_of_that_browser() {
     let test = async {
         let mut rig = Rig::start();
         let connection = rig.dial(ALPN_WEB).await.unwrap();
-        let (mut control, mut request) = (connection.open_uni().await.unwrap(), connection.open_bi().await.unwrap());
+        let mut control = connection.open_uni().await.unwrap();
+        let mut request = connection.open_bi().await.unwrap();
         Settings::default().write(&mut control).await.unwrap();
         let url = Url::parse("https://localhost").unwrap().join(WEBTRANSPORT_PATH).unwrap();
         ConnectRequest::new(url).write(&mut request.0).await.unwrap();

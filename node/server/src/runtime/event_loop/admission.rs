@@ -243,7 +243,8 @@ impl EventLoop<'_> {
             return Err(stopping());
         }
         self.check_trust(hello)?;
-        let (to, own) = (hello.member.node, self.hello());
+        let to = hello.member.node;
+        let own = self.hello();
         let bytes = self.gossip_links.add(to, &own, link);
         self.node.handle(Input::PacketSize { to, bytes });
         Ok(())

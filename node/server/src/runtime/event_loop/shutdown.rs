@@ -34,7 +34,8 @@ impl EventLoop<'_> {
         if !self.common.web.lame_duck.begin() {
             return self.begin_drain();
         }
-        let (lame_duck, sender) = (Arc::clone(&self.common.web.lame_duck), self.sender.clone());
+        let lame_duck = Arc::clone(&self.common.web.lame_duck);
+        let sender = self.sender.clone();
         spawn_local(async move {
             lame_duck.wait().await;
             sender.send(Event::Drain).await.is_ok()

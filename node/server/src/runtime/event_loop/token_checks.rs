@@ -36,7 +36,8 @@ struct CheckedClient {
 impl TokenChecks {
     pub(super) fn add(&mut self, connection: ConnectionId, principal: &Arc<Principal>, outbox: &Rc<Outbox>) {
         if principal.credential.is_some() || principal.expires_at.is_some() || principal.rights.policy().is_some() {
-            let (principal, outbox) = (Arc::clone(principal), Rc::clone(outbox));
+            let principal = Arc::clone(principal);
+            let outbox = Rc::clone(outbox);
             self.clients.insert(connection, CheckedClient { principal, outbox, failed_count: 0 });
         }
     }
@@ -59,7 +60,8 @@ impl TokenChecks {
         if self.next_deadline().is_none_or(|due| now < due && Arc::ptr_eq(policy, &self.policy)) {
             return;
         }
-        (self.due, self.policy) = (now + CHECK_EVERY, Arc::clone(policy));
+        self.due = now + CHECK_EVERY;
+        self.policy = Arc::clone(policy);
         for client in self.clients.values_mut() {
             let Err(error) = check(&client.principal) else {
                 client.failed_count = 0;

@@ -62,7 +62,9 @@ pub(super) fn assemble(
     let sockets = sockets.divide(config.processors).map_err(system)?;
     let kept_sockets =
         sockets.iter().map(|of_loop| of_loop.udp.try_clone()).collect::<Result<_, _>>().map_err(system)?;
-    let (identity, mut entropy, commits) = (config.identity(), entropy()?, CommitTimes::default());
+    let identity = config.identity();
+    let mut entropy = entropy()?;
+    let commits = CommitTimes::default();
     let (storage, recovered, has_set_aside) = open_storage(&config, identity.node, &mut entropy, &commits)?;
 
     let certificates = Arc::new(WebCertificates::new(identity.secrets.clone(), provider()));
@@ -75,9 +77,11 @@ pub(super) fn assemble(
     let facts = Facts { local_address, node: identity.node, cluster: config.cluster(), ca_pin };
 
     let mut measured = Registry::with_prefix(http::PREFIX);
-    let (resources, web) = (LinkResources::new(&config.limits), Web::new(&config, certificates));
+    let resources = LinkResources::new(&config.limits);
+    let web = Web::new(&config, certificates);
     commits.register(&mut measured);
-    let (loop_times, metrics_of) = (LoopTimes::default(), LoopMetrics::register(&mut measured));
+    let loop_times = LoopTimes::default();
+    let metrics_of = LoopMetrics::register(&mut measured);
     loop_times.register(&mut measured);
     let audit = Audit::new(config.access.auth, &mut measured);
     resources.request_times.register(&mut measured);
@@ -88,7 +92,9 @@ pub(super) fn assemble(
         HttpServer::new(http_setup(&config, local_address, measured, Arc::clone(&renewal.current))?, web.clone());
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
 
-    let (clock, boot_nonce, mut effects) = (Clock::start(), entropy.next_u64(), Vec::new());
+    let clock = Clock::start();
+    let boot_nonce = entropy.next_u64();
+    let mut effects = Vec::new();
     let settings = node_config(config.clone(), &facts, boot_nonce, has_set_aside, window_bytes);
     let mut node = Node::new(settings, recovered, seed(&mut entropy), clock.now(), &mut effects)
         .map_err(|error| StartError::State { path: config.data_dir.clone(), error })?;
@@ -113,10 +119,15 @@ pub(super) fn assemble(
         http,
         resources,
     };
-    let (mut controls, mut book) = (Some(controls), Some(book));
+    let mut controls = Some(controls);
+    let mut book = Some(book);
     let parts = |(id, ((network, storage), mailbox)): (WorkerId, _)| {
-        let (audit, entropy) = (audit.another(), ChaCha8Rng::from_rng(&mut entropy));
-        let (cpu, metrics, controls, book) = (loop_times.of(id), metrics_of(id.0), controls.take(), book.take());
+        let audit = audit.another();
+        let entropy = ChaCha8Rng::from_rng(&mut entropy);
+        let cpu = loop_times.of(id);
+        let metrics = metrics_of(id.0);
+        let controls = controls.take();
+        let book = book.take();
         LoopParts { id, network, storage, mailbox, metrics, audit, cpu, entropy, controls, book }
     };
     let loops = (0..).map(WorkerId).zip(networks.into_iter().zip(storage).zip(mailboxes)).map(parts).collect();

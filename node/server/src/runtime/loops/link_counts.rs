@@ -48,8 +48,10 @@ mod tests {
 
     #[test]
     fn a_node_is_linked_while_all_loops_have_links_to_one_process() {
-        let (counts, node) = (LinkCounts::new(2), NodeId(7));
-        let [first, second] = [0, 1].map(WorkerId);
+        let counts = LinkCounts::new(2);
+        let node = NodeId(7);
+        let first = WorkerId(0);
+        let second = WorkerId(1);
         assert_eq!([counts.add(node, first, 1), counts.add(node, second, 1)], [false, true]);
 
         // The node restarts, and the first loop notices that later.

@@ -192,9 +192,11 @@ mod tests {
     #[test]
     fn a_pair_that_cannot_be_used_is_refused_with_the_file_at_fault() {
         let directory = tempfile::tempdir().unwrap();
-        let [certificate, key] = ["cert.pem", "key.pem"].map(|name| directory.path().join(name));
+        let certificate = directory.path().join("cert.pem");
+        let key = directory.path().join("key.pem");
         let files = HttpsFiles { certificate, key };
-        let ((certificate, key), (_, other_key)) = (pair(), pair());
+        let (certificate, key) = pair();
+        let (_, other_key) = pair();
         let half = &certificate[..certificate.len() / 2];
 
         for (certificate, key, said) in [

@@ -38,7 +38,9 @@ pub(super) async fn run(backup: &mut impl PassSteps, jobs_min: usize) -> Result<
 
 /// Makes passes while they get shorter. Returns the jobs for the next one; `None` if the backup is whole.
 async fn catch_up(backup: &mut impl PassSteps, jobs_min: usize) -> Result<Option<usize>, Failure> {
-    let (mut jobs, mut previous, mut is_shrinking) = (jobs_min, Duration::MAX, true);
+    let mut jobs = jobs_min;
+    let mut previous = Duration::MAX;
+    let mut is_shrinking = true;
     while !backup.check(false).await? {
         if !is_shrinking {
             return Ok(Some(jobs));
@@ -50,7 +52,8 @@ async fn catch_up(backup: &mut impl PassSteps, jobs_min: usize) -> Result<Option
 
         // The next pass has the changes of this time. If they are few, its own time is that of its round trips.
         let fitting = (HELD_CHANGES_S / took.as_secs().max(1)).min(PARTITIONS_COUNT.into());
-        (jobs, previous) = (jobs_min.max(usize::try_from(fitting).unwrap_or(0)), took);
+        jobs = jobs_min.max(usize::try_from(fitting).unwrap_or(0));
+        previous = took;
     }
     Ok(None)
 }

@@ -39,7 +39,8 @@ pub(super) async fn complete(backup: &RunningBackup<'_>, chosen: &[KeyspaceInfo]
     }
 
     let names: Vec<_> = ending.stale().map(|keyspace| format!("`{}`", keyspace.info.name)).collect();
-    let (names, seconds) = (names.join(", "), PAUSE_MAX.as_secs());
+    let names = names.join(", ");
+    let seconds = PAUSE_MAX.as_secs();
     let message =
         format!("cannot save whole transactions of {names} within a pause of {seconds} s; no backup was added");
     Err(Failure::new(BACKUP, message).hint(HINT))
@@ -47,7 +48,8 @@ pub(super) async fn complete(backup: &RunningBackup<'_>, chosen: &[KeyspaceInfo]
 
 impl PassSteps for FinalPasses<'_, '_> {
     async fn check(&mut self, is_paused: bool) -> Result<bool, Failure> {
-        let (backup, mut is_whole) = (self.backup, true);
+        let backup = self.backup;
+        let mut is_whole = true;
         if backup.args.keyspaces.is_empty() {
             self.add_new_keyspaces().await?;
         }

@@ -61,7 +61,8 @@ pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMe
         } else if is_own(&path)
             && let Some(file) = if_present(root.join(&path).metadata())?.filter(|found| found.is_file())
         {
-            let (location, last_modified) = (path.into(), Default::default());
+            let location = path.into();
+            let last_modified = Default::default();
             files.push(ObjectMeta { location, last_modified, size: file.len(), e_tag: None, version: None });
         }
     }

@@ -41,7 +41,8 @@ impl FinishedBatches {
 
     pub(super) fn add(&mut self, lines: LineCounts) -> Result<(), Failure> {
         let ledger = self.ledger();
-        (self.count, self.lines) = (self.count + 1, self.lines.and(lines));
+        self.count = self.count + 1;
+        self.lines = self.lines.and(lines);
         let bytes = serde_json::to_vec(&(self.count, self.lines)).map_err(io::Error::from)?;
         let stored = write_durably(&self.directory.join(FINISHED), &bytes).and_then(|()| std::fs::remove_file(ledger));
         stored.map_err(|error| Failure::file(&self.directory, &error))

@@ -65,7 +65,8 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
 
     /// Returns the content of a cell in the column at position `at`.
     pub(super) fn content<'a>(&mut self, at: usize, cell: &'a TableCell) -> io::Result<RowCell<'a>> {
-        let (TableCell(text, blank), (_, kind)) = (cell, self.shape.columns[at]);
+        let TableCell(text, blank) = cell;
+        let (_, kind) = self.shape.columns[at];
         if kind == Some(ColumnType::Json) && text.trim() == "{}" {
             let is_array = self.finds(|rows| rows.has_arrays.contains_key(&at))? && self.has_arrays[&at];
             return Ok(RowCell::Json(if is_array { "[]" } else { "{}" }));

@@ -68,7 +68,8 @@ fn term(rest: &mut &str, depth: usize) -> Option<String> {
 
 /// Reads the items after an opening bracket, and the closing one.
 fn collection(rest: &mut &str, close: char, depth: usize) -> Option<String> {
-    let (mut items, mut members) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut members = Vec::new();
     while !take(rest, close) {
         if items.len() + members.len() > 0 && !take(rest, ',') {
             return None;

@@ -52,7 +52,8 @@ enum Escape {
 
 /// Reads the header of a table whose first line is `first`, and returns the records of its rows.
 pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &FormatOptions) -> io::Result<RowSource> {
-    let (table, columns) = (&options.table, options.columns.clone());
+    let table = &options.table;
+    let columns = options.columns.clone();
     let has_header = !table.no_header && table.names.is_empty();
     let quote = match table.quote {
         None | Some(Quote::Double) => Some(b'"'),
@@ -178,7 +179,8 @@ impl<R: BufRead> TableReader<R> {
                 continue;
             }
 
-            let (line, mut cells) = (self.line, Vec::new());
+            let line = self.line;
+            let mut cells = Vec::new();
             loop {
                 let column = cells.len() + 1;
                 cells.push(self.cell().map_err(|error| invalid(format!("line {line}, column {column}: {error}")))?);

@@ -21,7 +21,8 @@ pub(in crate::bulk::import) fn beside<'a>(
     there: &View,
     has_edits: impl Fn(&[String]) -> bool,
 ) -> Result<Vec<ImportStep<'a>>, String> {
-    let (mut all, mut rewritten) = (Vec::new(), BTreeSet::new());
+    let mut all = Vec::new();
+    let mut rewritten = BTreeSet::new();
     for mut step in steps {
         step.stage += REPLACEMENT_STAGE + 1;
         let (Operation::Replace { value } | Operation::AddSibling { value }) = &step.innermost else {
@@ -35,7 +36,8 @@ pub(in crate::bulk::import) fn beside<'a>(
         }
 
         let path: Path = step.path.iter().map(|field| (*field).to_owned()).collect();
-        let (value, is_hidden) = (value.clone(), step.is_hidden);
+        let value = value.clone();
+        let is_hidden = step.is_hidden;
         let mut replaces = false;
         if !path.is_empty() && has_edits(&path) && is_base(&value) {
             if views.iter().any(|view| as_base_of(&value, view).is_some()) {

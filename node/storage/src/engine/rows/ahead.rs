@@ -81,7 +81,8 @@ impl ReadAhead {
     ) {
         let left = AtomicUsize::new(bytes_left);
         self.each(next, move |snapshot, (key, bytes)| {
-            let (level, is_new) = (Level::lowest(key.partition()), !snapshot.fetch_row(key, &left)?);
+            let level = Level::lowest(key.partition());
+            let is_new = !snapshot.fetch_row(key, &left)?;
             read_ahead::decline();
             let (range, _) = level.find(&snapshot.ranges, key.position())?;
             // The table is small, and mostly cached. If it is not, the siblings of the range will be missing, too.
@@ -161,7 +162,8 @@ impl Snapshot {
         spans: &[KeySpan],
         mut left: RowsLeft,
     ) -> Result<Vec<(KeySpan, RowsLeft)>, StoreFailure> {
-        let (level, mut parts) = (Level::lowest(partition), Vec::new());
+        let level = Level::lowest(partition);
+        let mut parts = Vec::new();
         for span in spans.iter().take(RANGES_MAX) {
             let mut next = if left.reverse { span.to.clone() } else { Some(span.from.clone()) };
             while let Some(mut position) = next.filter(|_| parts.len() < RANGES_MAX && left.count.min(left.bytes) > 0) {
@@ -172,10 +174,11 @@ impl Snapshot {
                 }
                 let (range, _) = level.find(&self.ranges, &position)?;
                 let Some(part) = range.span.intersection(span) else { break };
-                let [count, bytes] =
-                    [range.totals().rows, range.totals().bytes].map(|n| n.try_into().unwrap_or(usize::MAX));
+                let count = range.totals().rows.try_into().unwrap_or(usize::MAX);
+                let bytes = range.totals().bytes.try_into().unwrap_or(usize::MAX);
                 parts.push((part, RowsLeft { count: left.count.min(count), ..left }));
-                (left.count, left.bytes) = (left.count.saturating_sub(count), left.bytes.saturating_sub(bytes));
+                left.count = left.count.saturating_sub(count);
+                left.bytes = left.bytes.saturating_sub(bytes);
                 let bound = if left.reverse { Some(range.span.from) } else { range.span.to };
                 next = bound.filter(|bound| span.from < *bound && span.ends_after(bound));
             }
@@ -196,7 +199,8 @@ impl Snapshot {
             if left.with_feed {
                 self.feed.get(feed_key(partition, row.lsn).as_slice()).map_err(failed)?;
             }
-            (left.count, left.bytes) = (left.count.saturating_sub(1), left.bytes.saturating_sub(row.size.plain));
+            left.count = left.count.saturating_sub(1);
+            left.bytes = left.bytes.saturating_sub(row.size.plain);
             Ok(left.count.min(left.bytes) > 0)
         });
         found.map(drop)

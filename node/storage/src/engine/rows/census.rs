@@ -55,7 +55,8 @@ fn measure(snapshot: &Snapshot, partition: Partition) -> Result<Option<SizedColl
     let root = snapshot.root(partition)?;
     let small_bytes = root.range.bytes / PRECISION;
 
-    let (mut open, mut sums) = (vec![(root.level, root.range)], BTreeMap::<_, (u64, u64)>::new());
+    let mut open = vec![(root.level, root.range)];
+    let mut sums = BTreeMap::<_, (u64, u64)>::new();
     while let Some((level, range)) = open.pop() {
         let last = range.span.to.as_deref().and_then(collection_at);
         if let Some(collection) = collection_at(&range.span.from).filter(|first| Some(first) == last.as_ref()) {

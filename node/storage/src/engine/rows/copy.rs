@@ -110,9 +110,11 @@ impl RowsCopy {
     /// Copies the next entries, about `bytes_max` of them.
     fn take_chunk(&mut self, from: &RowsWriter, bytes_max: usize) -> Result<CopiedChunk, StoreFailure> {
         let transaction = Transaction::begin(&self.database)?;
-        let (mut written, mut left) = (WriteVolume { chunks: 1, ..WriteVolume::default() }, bytes_max);
+        let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
+        let mut left = bytes_max;
         while left > 0 && !self.is_complete() {
-            let (table, start) = (self.next.table, self.next.key.clone().max(prefix(self.run.start)));
+            let table = self.next.table;
+            let start = self.next.key.clone().max(prefix(self.run.start));
             let source = from.table(table)?;
             let pairs = self.advance(&source, from.reader().snapshot().read_ahead(), &mut left)?;
             if let Some(key) = stray(table, &source, &start, |key| self.has_passed(table, key))? {
@@ -146,7 +148,8 @@ impl RowsCopy {
         let start = std::mem::replace(&mut self.next, TableKey { table: table + 1, key: Vec::new() }).key.max(least);
 
         read_ahead::decline();
-        let (mut pairs, mut last) = (Vec::new(), start.clone());
+        let mut pairs = Vec::new();
+        let mut last = start.clone();
         let mut entries = source.range(start.as_slice()..).map_err(failed)?.peekable();
         while let Some(entry) = entries.next() {
             let (key, value) = entry.map_err(failed)?;
@@ -184,12 +187,13 @@ impl RowsCopy {
         }
         let transaction = Transaction::begin(&self.database)?;
         for keys in changed.chunk_by(|a, b| a.table == b.table) {
-            let (table, mut pairs) = (keys[0].table, Vec::new());
+            let table = keys[0].table;
+            let mut pairs = Vec::new();
             let source = from.table(table)?;
             let definition = TABLES[usize::from(table)].0;
             let target = transaction.open_table(definition).map_err(failed)?;
-            let (mut keys, mut window) =
-                (keys.iter().filter(|changed| self.has_passed(table, &changed.key)), Window::default());
+            let mut keys = keys.iter().filter(|changed| self.has_passed(table, &changed.key));
+            let mut window = Window::default();
             while let Some(TableKey { key, .. }) = keys.next() {
                 if let Some(count) = window.step() {
                     let own = self.database.begin_read().map_err(failed)?.open_table(definition).map_err(failed)?;

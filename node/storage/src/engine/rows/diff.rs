@@ -57,8 +57,10 @@ impl Snapshot {
             ..GrowingPage::default()
         };
 
-        let (mut spans, mut next) = (request.spans.iter(), None);
-        let (mut ahead, level) = (self.read_ahead(), Level { partition: request.partition, number: request.level });
+        let mut spans = request.spans.iter();
+        let mut next = None;
+        let mut ahead = self.read_ahead();
+        let level = Level { partition: request.partition, number: request.level };
         while next.is_none()
             && let (rest, Some(span)) = (spans.as_slice(), spans.next())
         {
@@ -126,7 +128,8 @@ impl Snapshot {
 
         let mut sent_bytes = 0;
         for row in read.rows {
-            let (hash, position) = (shortened(row.digest.0), || Bytes::copy_from_slice(row.key.position()));
+            let hash = shortened(row.digest.0);
+            let position = || Bytes::copy_from_slice(row.key.position());
             match page.have.as_ref().map(|have| have.get(&hash)) {
                 None => {
                     page.hashes.extend(hash);

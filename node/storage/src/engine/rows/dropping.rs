@@ -78,10 +78,12 @@ impl RowsWriter {
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(WriteVolume, Option<Vec<u8>>), StoreFailure> {
         let DropRows { extent, through, ref from, .. } = *work;
-        let (partition, prefix) = (extent.partition, &extent.prefix());
+        let partition = extent.partition;
+        let prefix = &extent.prefix();
         let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= through);
         let removal = Removal { partition, prefix, start: from.as_ref().unwrap_or(prefix), is_unwanted: &is_unwanted };
-        let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
+        let drops = self.reader().at().drops + 1;
+        let bounds = self.bounds;
 
         let mut chunk = WriteVolume { chunks: 1, ..WriteVolume::default() };
         let next = self.change_rows(|transaction, tables| {
@@ -114,7 +116,8 @@ pub(super) fn remove_rows(
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let partition = removal.partition;
     tables.remove_strays(removal.start, successor(removal.prefix.to_vec()).as_deref(), bounds.rows_max)?;
-    let (indexes, mut gone) = (indexes_of(tables, partition)?, Vec::new());
+    let indexes = indexes_of(tables, partition)?;
+    let mut gone = Vec::new();
     let next = extract(&mut tables.rows, removal, |key, value| {
         chunk.rows += 1;
         let size = RowSize::of(Row::decode(key, value).as_ref(), value);
@@ -139,7 +142,8 @@ pub(super) fn remove_ended(
     chunk: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
     for keys in keys.chunk_by(|a, b| a.partition() == b.partition()) {
-        let (indexes, mut gone) = (indexes_of(tables, keys[0].partition())?, Vec::new());
+        let indexes = indexes_of(tables, keys[0].partition())?;
+        let mut gone = Vec::new();
         for key in keys {
             let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
             let row = RemovedRow::take(&mut tables.objects, &indexes, key.clone(), value.value())?;

@@ -43,7 +43,8 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         let next = self.next_lock.take().unwrap_or_else(|| HELD.0.to_be_bytes().to_vec());
 
-        let (mut stale, mut bytes) = (Vec::new(), 0);
+        let mut stale = Vec::new();
+        let mut bytes = 0;
         for (count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             if count >= HELD_COUNT_MAX || bytes >= self.bounds.bytes_max {
@@ -73,7 +74,8 @@ impl RowsWriter {
         let next = lap.next.clone().unwrap_or_else(|| LEDGERS.0.to_be_bytes().to_vec());
         lap.is_behind = false;
 
-        let (mut stale, mut bytes) = (Vec::new(), 0);
+        let mut stale = Vec::new();
+        let mut bytes = 0;
         for (count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);

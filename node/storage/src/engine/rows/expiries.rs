@@ -86,7 +86,8 @@ pub(super) fn reschedule(tables: &mut RowTables<'_>, moved: &[(&RowKey, Due, Due
         pairs.filter(|(old, new)| old != new).flat_map(|(old, new)| [old.zip(Some(false)), new.zip(Some(true))]);
     let changes: Vec<(Vec<u8>, bool)> = changes.flatten().collect();
 
-    let (mut ahead, mut bytes) = (tables.ahead.clone(), 0);
+    let mut ahead = tables.ahead.clone();
+    let mut bytes = 0;
     for (index, (entry, is_new)) in changes.iter().enumerate() {
         ahead.expiries(&changes[index..]);
         if *is_new {

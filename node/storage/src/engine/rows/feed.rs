@@ -135,14 +135,16 @@ pub(super) fn trim(
     trim: Trim,
 ) -> Result<u64, StoreFailure> {
     let start = encode_partition(partition);
-    let (mut last, mut removed_bytes) = (None, 0);
+    let mut last = None;
+    let mut removed_bytes = 0;
     let mut cursor = tables.feed.lower_bound(Bound::Included(start.as_slice())).map_err(failed)?;
     let before = cursor.peek_prev().map_err(failed)?;
     let mut has_stray = before.is_some_and(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()));
     while removed_bytes < trim.removed_max
         && let Some((key, value)) = cursor.next().map_err(failed)?
     {
-        let (key, value) = (key.value(), value.value());
+        let key = key.value();
+        let value = value.value();
         has_stray |= is_stray(SealedKind::Feed, key, value);
         let Some(lsn) = lsn_of(key).filter(|_| !has_stray && key.starts_with(&start)) else { break };
         let bytes = (key.len() + value.len()) as u64;
@@ -150,13 +152,15 @@ pub(super) fn trim(
             if counts.feed_bytes <= trim.kept_max {
                 break;
             }
-            (counts.floor, counts.feed_bytes) = (lsn, counts.feed_bytes.saturating_sub(bytes));
+            counts.floor = lsn;
+            counts.feed_bytes = counts.feed_bytes.saturating_sub(bytes);
             match keyspace_in(key, value) {
                 Some(keyspace) => counts.floors.raise(keyspace, lsn),
                 None => counts.floors = KeyspaceFloors::all(lsn),
             }
         }
-        (last, removed_bytes) = (last.max(Some(lsn)), removed_bytes + bytes);
+        last = last.max(Some(lsn));
+        removed_bytes = removed_bytes + bytes;
     }
     drop(cursor);
 
@@ -220,7 +224,9 @@ impl Snapshot {
             FeedContent::Objects => None,
         };
         let floor = counts.map(|counts| keyspace.map_or(counts.floor, |keyspace| counts.floors.of(keyspace)));
-        let (rows, damaged, floor) = (Vec::new(), Vec::new(), floor.unwrap_or(UNUSABLE));
+        let rows = Vec::new();
+        let damaged = Vec::new();
+        let floor = floor.unwrap_or(UNUSABLE);
         let page = FeedRows { rows, damaged, floor, through, finished: true, at: self.at };
         let mut reading =
             FeedReading { snapshot: self, ahead: self.read_ahead(), request, page, bytes: 0, searches_count: 0 };

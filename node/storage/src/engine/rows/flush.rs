@@ -222,19 +222,24 @@ pub(super) fn write_chunk<T: JoinSource>(
     bounds: Bounds,
 ) -> Result<(usize, WriteVolume), StoreFailure> {
     let mut written = WriteVolume::default();
-    let (mut changes, mut entries) = (Vec::new(), EntryChanges::default());
+    let mut changes = Vec::new();
+    let mut entries = EntryChanges::default();
     let indexes = tables.kept_indexes(rows.iter().filter_map(|row| Extent::of(row.key())), rules.indexes)?;
-    let (plain_bytes, weight) = (Cell::new(0), Cell::new(0));
-    let (mut splits, splits_much) = (SplitCost::default(), Cell::new(false));
+    let plain_bytes = Cell::new(0);
+    let weight = Cell::new(0);
+    let mut splits = SplitCost::default();
+    let splits_much = Cell::new(false);
     let is_full = || splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
-    let (mut ahead, mut rest) = (tables.ahead.clone(), rows.iter());
+    let mut ahead = tables.ahead.clone();
+    let mut rest = rows.iter();
     let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
         let next = |count| rest.clone().take(count).map(T::sized_key).collect();
         ahead.writes(bounds.fanout, bounds.bytes_max.saturating_sub(plain_bytes.get()), next);
         rest.next();
 
         let Some(joined) = row.join(&rules, &mut tables.objects, &indexes, beneath)? else { return Ok(None) };
-        let (key, [before, after]) = (joined.change.key.clone(), joined.totals);
+        let key = joined.change.key.clone();
+        let [before, after] = joined.totals;
         let change = TreeChange { after: bounds.fanout.ranked(rules.digest_key, &key, after), key, before };
         splits_much.set(splits.add(&tables.ranges, bounds.fanout, &change)?);
         tables.tree.changes.push(change);

@@ -49,11 +49,13 @@ impl RowsWriter {
 
     /// Reads one chunk of due rows. Returns where the next one begins: its first entry, without the time.
     fn examine(&self, pass: &Pass, found: &mut Findings) -> Result<Option<Vec<u8>>, StoreFailure> {
-        let (snapshot, time) = (self.reader().snapshot(), PURGE.0.to_be_bytes());
+        let snapshot = self.reader().snapshot();
+        let time = PURGE.0.to_be_bytes();
         for partition in pass.partitions.iter() {
             let start = day_prefix(*partition, Day::NONE).max([&time[..], &pass.from].concat());
             let due = start..day_prefix(*partition, pass.horizon.plus(1));
-            let (mut was_due, mut ahead) = (true, snapshot.read_ahead());
+            let mut was_due = true;
+            let mut ahead = snapshot.read_ahead();
             for entry in snapshot.expiries.range(due.start.as_slice()..).map_err(failed)? {
                 let entry = entry.map_err(failed)?.0.value().to_vec();
                 // A damaged entry can be out of order, and must not hide those behind it.

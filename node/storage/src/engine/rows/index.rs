@@ -103,7 +103,8 @@ impl RowTables<'_> {
         extents: impl Iterator<Item = Extent>,
         wanted: &Indexes,
     ) -> Result<KeptIndexes, StoreFailure> {
-        let (mut kept, mut last) = (KeptIndexes::default(), None);
+        let mut kept = KeptIndexes::default();
+        let mut last = None;
         if wanted.is_empty() && self.indexes.is_empty().map_err(failed)? {
             return Ok(kept);
         }
@@ -150,7 +151,8 @@ impl RowTables<'_> {
             }
         }
 
-        let (mut ahead, mut rest) = (self.ahead.clone(), &added[..]);
+        let mut ahead = self.ahead.clone();
+        let mut rest = &added[..];
         while !rest.is_empty() {
             write_sorted(
                 &mut self.indexes,
@@ -207,8 +209,8 @@ impl RowTables<'_> {
     }
 
     fn put_header(&mut self, section: Section, header: &SectionHeader) -> Result<(), StoreFailure> {
-        let (key, SectionHeader { spec, next, rows_count, entries_count, bytes, has_sums }) =
-            (section.prefix(), header);
+        let key = section.prefix();
+        let SectionHeader { spec, next, rows_count, entries_count, bytes, has_sums } = header;
         let body = codec::encode(&(spec, next, rows_count, entries_count, bytes, has_sums));
         self.indexes.insert(&key, &seal(SealedKind::Index, &key, &[&body])).map(drop).map_err(failed)
     }
@@ -235,7 +237,8 @@ impl SectionHeader {
 impl Sections {
     /// Finds the sections whose keys begin with `prefix`, with one search for each.
     fn read(table: &impl ReadPairs, prefix: &[u8]) -> Result<Self, StoreFailure> {
-        let (mut found, mut from) = (Self::default(), Some(prefix.to_vec()));
+        let mut found = Self::default();
+        let mut from = Some(prefix.to_vec());
         while let Some(start) = from.take() {
             let stray = Search::ascending(SealedKind::Index, &start).run(table, |key, sealed| {
                 if let Some(section) = Section::of(key).filter(|_| key.starts_with(prefix)) {
@@ -258,7 +261,8 @@ fn wanted_sections(wanted: &Indexes, extent: Extent) -> impl Iterator<Item = (Se
 }
 
 fn may_have_rows(rows: &impl ReadPairs, extent: Extent) -> Result<bool, StoreFailure> {
-    let (prefix, mut has_rows) = (extent.prefix(), false);
+    let prefix = extent.prefix();
+    let mut has_rows = false;
     let stray = Search::ascending(SealedKind::Row, &prefix).run(rows, |key, _| {
         has_rows = key.starts_with(&prefix);
         Ok(false)

@@ -136,7 +136,8 @@ impl<'txn> Objects<Bytes<'txn>> {
     ) -> Result<(Vec<u8>, RowSize), StoreFailure> {
         let NewRow { lsn, digest, object, partial, is_deleted, removed, ends_at } = *new;
         let compressed = self.codec.compress(&self.dictionaries, key, object)?;
-        let (key, bytes) = (key.as_bytes(), compressed.as_deref().unwrap_or(object));
+        let key = key.as_bytes();
+        let bytes = compressed.as_deref().unwrap_or(object);
         old.map_or(Ok(()), |old| self.remove(key, old))?;
 
         let head_bytes = HEAD_BYTES_MAX + usize::from(removed > 0) * size_of::<u32>();
@@ -215,7 +216,8 @@ pub(super) fn put_digest_key(transaction: &Transaction, key: &DigestKey) -> Resu
 
 fn read_digest_key(state: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<DigestKey, StoreFailure> {
     let parts = DIGEST_KEY_PARTS.into_iter().map(|name| state.get(name).map_err(failed));
-    let (parts, mut key) = (parts.collect::<Result<Vec<_>, _>>()?, [0; 32]);
+    let parts = parts.collect::<Result<Vec<_>, _>>()?;
+    let mut key = [0; 32];
     if parts.iter().any(Option::is_some) {
         for ((name, sealed), part) in DIGEST_KEY_PARTS.into_iter().zip(&parts).zip(key.as_chunks_mut().0) {
             *part = state_number(name, sealed.as_ref().map(|sealed| sealed.value()))?.to_be_bytes();

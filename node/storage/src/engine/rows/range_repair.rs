@@ -18,7 +18,8 @@ use super::{RowsWriter, expiries, feed, partition_counts, quarantine, recount};
 
 impl RowsWriter {
     pub(crate) fn repair_ranges(&mut self, work: RangeRepair) -> Result<RangesRepaired, StoreFailure> {
-        let (partition, snapshot) = (work.partition, self.reader().snapshot());
+        let partition = work.partition;
+        let snapshot = self.reader().snapshot();
         let positions = match &work.task {
             RangeRepairTask::Check(positions) => positions.clone(),
             RangeRepairTask::Refused(position)
@@ -82,7 +83,8 @@ fn restore_entries(
         recount::begin(tables, partition)?;
     }
 
-    let (mut counts, mut damaged) = (stored, Vec::new());
+    let mut counts = stored;
+    let mut damaged = Vec::new();
     // A stray at the end of a feed would stay the neighbor of every search.
     let mut unlisted = vec![Lsn(u64::MAX)];
     for position in positions {

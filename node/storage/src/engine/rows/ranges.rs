@@ -108,7 +108,8 @@ impl Level {
         let key = self.key(position);
         let search = Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: false };
         let mut cursor = table.lower_bound(search.start).map_err(failed)?;
-        let (own, next) = (cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?);
+        let own = cursor.peek_prev().map_err(failed)?;
+        let next = cursor.peek_next().map_err(failed)?;
         if !search.is_intact(own.as_ref(), false)? || !search.is_intact(next.as_ref(), true)? {
             // The bounds are unknown. The next intact one lets a reader go on.
             let mut span = KeySpan { from: Bytes::copy_from_slice(position), to: None };
@@ -161,7 +162,8 @@ impl SplitCost {
         fanout: Fanout,
         change: &TreeChange,
     ) -> Result<bool, StoreFailure> {
-        let (partition, position) = (change.key.partition(), change.key.position());
+        let partition = change.key.partition();
+        let position = change.key.position();
         if change.after.totals.bytes > change.before.bytes {
             let (_, span, unread, totals) = match &mut self.range {
                 Some(range) if range.0 == partition && range.1.ends_after(position) => range,

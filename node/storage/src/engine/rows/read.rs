@@ -26,7 +26,8 @@ impl Snapshot {
     pub(crate) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, StoreFailure> {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
-        let (mut keys, mut ahead) = (keys.into_iter(), self.read_ahead());
+        let mut keys = keys.into_iter();
+        let mut ahead = self.read_ahead();
         while let Some(key) = keys.next() {
             let next = |count| [&key].into_iter().chain(keys.as_slice()).take(count).cloned().collect();
             ahead.keys(LOADED_BYTES_MAX.saturating_sub(bytes), next);
@@ -74,7 +75,8 @@ impl Snapshot {
             (range.from.as_ref().map(|b| &b[..]), range.to.as_ref().map(|b| &b[..]));
         let start = if request.reverse { bounds.1 } else { bounds.0 };
         let mut bytes: usize = page.rows.iter().map(bytes_of).sum();
-        let (end, mut ahead) = (if request.reverse { bounds.0 } else { bounds.1 }, self.read_ahead());
+        let end = if request.reverse { bounds.0 } else { bounds.1 };
+        let mut ahead = self.read_ahead();
         let mut arena = Arena::default();
         let stray =
             Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(&self.rows, |key, value| {
@@ -84,7 +86,8 @@ impl Snapshot {
                 let Some(key) = RowKey::decode(key).filter(|key| range.accepts(key)) else { return Ok(true) };
                 page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
                 if page.finished {
-                    let (count, reverse) = (request.rows_max - page.rows.len(), request.reverse);
+                    let count = request.rows_max - page.rows.len();
+                    let reverse = request.reverse;
                     ahead.rows(
                         key.as_bytes(),
                         end,

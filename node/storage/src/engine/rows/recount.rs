@@ -54,8 +54,11 @@ pub(super) fn cursor(table: &impl ReadPairs, partition: Partition) -> Result<Opt
 fn count_chunk(tables: &mut RowTables<'_>, partition: Partition, bounds: Bounds) -> Result<(), StoreFailure> {
     let totals = partition_counts::load(tables, partition)?;
     let Some(from) = cursor(&tables.row_counts, partition)? else { return begin(tables, partition) };
-    let (mut found, mut chunk, mut next) = (PartitionRowCounts::new(), RowCounts::default(), None);
-    let (mut ahead, whole) = (tables.ahead.clone(), RowsLeft::of_bytes(bounds.bytes_max));
+    let mut found = PartitionRowCounts::new();
+    let mut chunk = RowCounts::default();
+    let mut next = None;
+    let mut ahead = tables.ahead.clone();
+    let whole = RowsLeft::of_bytes(bounds.bytes_max);
     let stray = rows_within(&tables.rows, partition, &KeySpan { from, to: None }, |key, value| {
         if chunk.rows() >= bounds.rows_max as u64 || chunk.plain_bytes >= bounds.bytes_max as u64 {
             next = Some(key);

@@ -38,7 +38,8 @@ pub(super) struct RowFacts {
 impl RowFacts {
     /// Describes a row. `object` is `None` if the row is unreadable.
     pub(super) fn of(key: &RowKey, size: RowSize, object: Option<&Object>, ends_at: Option<WallTime>) -> Self {
-        let [bytes, plain_bytes] = [size.stored, size.plain].map(|bytes| (key.as_bytes().len() + bytes) as u64);
+        let bytes = (key.as_bytes().len() + size.stored) as u64;
+        let plain_bytes = (key.as_bytes().len() + size.plain) as u64;
         let mut counts = RowCounts { bytes, plain_bytes, ..RowCounts::default() };
         let is_hint = is_hint_partition(key.partition());
         match object {
@@ -79,7 +80,8 @@ pub(super) fn update<'a>(
     changes: impl Iterator<Item = FactsChange<'a>>,
 ) -> Result<u64, StoreFailure> {
     let cursor = recount::cursor(&tables.row_counts, partition)?;
-    let (mut sums, mut moved) = (BTreeMap::<_, [RowCounts; 2]>::new(), Vec::new());
+    let mut sums = BTreeMap::<_, [RowCounts; 2]>::new();
+    let mut moved = Vec::new();
     for FactsChange { key, before, after } in changes {
         // The rows that a recount has passed are in its interim counts, too.
         let is_passed = cursor.as_deref().is_some_and(|cursor| key.position() < cursor);
@@ -88,7 +90,8 @@ pub(super) fn update<'a>(
             added.add(&after.map(|facts| facts.row_counts).unwrap_or_default());
             removed.add(&before.map(|facts| facts.row_counts).unwrap_or_default());
         }
-        let [before, after] = [before, after].map(|facts| facts.map(|facts| facts.due).unwrap_or_default());
+        let before = before.map(|facts| facts.due).unwrap_or_default();
+        let after = after.map(|facts| facts.due).unwrap_or_default();
         moved.extend((before != after).then_some((key, before, after)));
     }
     let mut bytes = expiries::reschedule(tables, &moved)?;

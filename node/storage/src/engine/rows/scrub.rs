@@ -51,7 +51,8 @@ impl Snapshot {
 
     /// Verifies a whole partition of a stopped store, and adds the findings to `report`.
     pub(crate) fn verify(&self, partition: Partition, report: &mut VerifyReport) -> Result<(), StoreFailure> {
-        let (mut found, mut stored) = (RowCounts::default(), RowCounts::default());
+        let mut found = RowCounts::default();
+        let mut stored = RowCounts::default();
         report.next = Some(Bytes::new());
         while let Some(from) = report.next.take() {
             found.add(&self.verify_step(partition, from, STEP_BYTES, report)?);
@@ -69,7 +70,8 @@ impl Snapshot {
         bytes_max: usize,
         report: &mut VerifyReport,
     ) -> Result<RowCounts, StoreFailure> {
-        let (root, floor) = (self.root(partition)?, self.floor(partition)?.unwrap_or(Lsn(u64::MAX)));
+        let root = self.root(partition)?;
+        let floor = self.floor(partition)?.unwrap_or(Lsn(u64::MAX));
         let mut step = ScrubStep {
             snapshot: self,
             partition,
@@ -103,7 +105,8 @@ impl Snapshot {
 impl ScrubStep<'_> {
     /// Verifies the range at a position, and returns its end.
     fn verify_range(&mut self, position: Bytes) -> Result<Option<Bytes>, StoreFailure> {
-        let (snapshot, mut is_sound) = (self.snapshot, true);
+        let snapshot = self.snapshot;
+        let mut is_sound = true;
         let range = snapshot.check_range(self.partition, &position, |row| {
             // The range can have grown since the last step ended.
             is_sound &= position > row.key.position() || self.verify_row(row, &position)?;
@@ -165,7 +168,8 @@ impl ScrubStep<'_> {
 
     /// Compares the ranges of a level that begin within `span` with their children.
     fn verify_parents(&mut self, level: Level, span: &KeySpan) -> Result<(), StoreFailure> {
-        let (table, mut next) = (&self.snapshot.ranges, Some(span.from.clone()));
+        let table = &self.snapshot.ranges;
+        let mut next = Some(span.from.clone());
         while let Some(position) = next {
             let (range, _) = level.find(table, &position)?;
             if range.span.from == position {
@@ -181,7 +185,8 @@ impl ScrubStep<'_> {
     }
 
     fn verify_counts(&mut self, root: &TreeRoot) -> Result<(), StoreFailure> {
-        let (partition, key) = (self.partition, encode_partition(self.partition));
+        let partition = self.partition;
+        let key = encode_partition(self.partition);
         let sealed = self.snapshot.counts.get(key.as_slice()).map_err(failed)?;
         let counts =
             sealed.map_or(Some(PartitionCounts::default()), |sealed| PartitionCounts::decode(&key, sealed.value()));

@@ -57,7 +57,8 @@ impl<'a> Search<'a> {
     fn run_dyn(self, table: &impl ReadPairs, each: &mut Visitor<'_>) -> Result<Option<Vec<u8>>, StoreFailure> {
         let cursor = if self.reverse { table.upper_bound(self.start) } else { table.lower_bound(self.start) };
         let mut cursor = cursor.map_err(failed)?;
-        let (prev, next) = (cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?);
+        let prev = cursor.peek_prev().map_err(failed)?;
+        let next = cursor.peek_next().map_err(failed)?;
         let (behind, ahead) = if self.reverse { (next, prev) } else { (prev, next) };
         // A stray that has become equal to the start ends the search anywhere, so the order says nothing then.
         let is_stray_ahead = ahead.is_some_and(|(key, value)| is_stray(self.kind, key.value(), value.value()));
@@ -129,7 +130,8 @@ pub(super) fn remove_beside(
         while cursor.peek_prev().map_err(failed)?.map(intact) == Some(None) {
             cursor.prev().map_err(failed)?;
         }
-        let (before, mut is_found) = (cursor.peek_prev().map_err(failed)?.and_then(intact), false);
+        let before = cursor.peek_prev().map_err(failed)?.and_then(intact);
+        let mut is_found = false;
         while cursor.peek_next().map_err(failed)?.map(intact) == Some(None) {
             cursor.next().map_err(failed)?;
             is_found = true;

@@ -51,7 +51,8 @@ struct DueRow {
 impl DueRow {
     /// Decodes the object of a row; `None` if its object is unreadable, or the row is not due at this time.
     fn of(key: &RowKey, row: &Row<'_>, object: &[u8], at: WallTime) -> Option<Self> {
-        let (object, ends_at) = (Object::decode(object).ok()?, row.ends_at);
+        let object = Object::decode(object).ok()?;
+        let ends_at = row.ends_at;
         let expiry = RowFacts::of(key, row.size, Some(&object), ends_at).due.at;
         (expiry == Some(at)).then_some(Self { object, ends_at })
     }
@@ -163,10 +164,12 @@ impl RowsWriter {
         purged.extend(ended.iter().chain(&*rewritten).map(RowKey::partition));
         written.chunks += 1;
 
-        let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
+        let drops = self.reader().at().drops + 1;
+        let bounds = self.bounds;
         self.change_rows(|transaction, tables| {
             // A chunk alone trains no dictionary.
-            let (digest_key, no_dictionary) = (&tables.objects.digest_key.clone(), &Default::default());
+            let digest_key = &tables.objects.digest_key.clone();
+            let no_dictionary = &Default::default();
             let rules = RowRules {
                 lww: &work.lww,
                 no_dictionary,
@@ -189,11 +192,13 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         let lap = self.lap.take();
         // The next lap takes what this one leaves out.
-        let (mut has_more, mut has_postponed) = (lap.is_some(), false);
+        let mut has_more = lap.is_some();
+        let mut has_postponed = false;
         let newest = lap.as_ref().map(|lap| lap.newest);
         let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
 
-        let (mut stale, mut bytes) = (Vec::new(), 0);
+        let mut stale = Vec::new();
+        let mut bytes = 0;
         let mut ahead = snapshot.read_ahead();
         let row_of = |entry: &[u8], _: &[u8]| Some(expiries::decode(entry)).filter(|(at, _)| *at <= by)?.1;
         for (searches_count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
@@ -259,7 +264,8 @@ impl RowsWriter {
 
 impl Snapshot {
     fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
-        let (mut survey, mut indexed) = (Survey::default(), BTreeMap::new());
+        let mut survey = Survey::default();
+        let mut indexed = BTreeMap::new();
         row_counts::read(&self.row_counts, &[], |partition, keyspace, counts| {
             survey.row_stats.keyspaces.entry(keyspace).or_default().add(&counts);
             survey.row_stats.entries_count += 1;
@@ -310,7 +316,8 @@ fn prefixes_of(
     if !is_hint_partition(partition) {
         return Ok(vec![Extent { partition, keyspace: Some(keyspace) }.prefix()]);
     }
-    let (mut prefixes, mut from) = (Vec::new(), Some(encode_partition(partition).to_vec()));
+    let mut prefixes = Vec::new();
+    let mut from = Some(encode_partition(partition).to_vec());
     while let Some(start) = from.take() {
         Search::ascending(SealedKind::Row, &start).run(&tables.rows, |key, _| {
             let group = RowKey::decode(key).map(|key| HintGroup::of(&key)).filter(|group| group.partition == partition);

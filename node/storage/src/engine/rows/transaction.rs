@@ -91,7 +91,8 @@ pub(super) fn merge_state(transaction: &Transaction, from: &RowsWriter) -> Resul
     let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
     for entry in source.iter().map_err(failed)? {
         let (name, sealed) = entry.map_err(failed)?;
-        let (name, sealed) = (name.value(), sealed.value());
+        let name = name.value();
+        let sealed = sealed.value();
         if name == USAGE {
             continue;
         }

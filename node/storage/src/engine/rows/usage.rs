@@ -47,7 +47,8 @@ impl Snapshot {
         subtree: &Subtree,
         work: &mut usize,
     ) -> Result<SubtreeBytes, StoreFailure> {
-        let (Subtree { keyspace, collection }, mut has_rows) = (subtree, false);
+        let Subtree { keyspace, collection } = subtree;
+        let mut has_rows = false;
         *work += 1;
         let key = row_counts::row_counts_key(partition, *keyspace);
         row_counts::read(&self.row_counts, &key, |_, _, _| has_rows = true)?;
@@ -74,7 +75,8 @@ impl Snapshot {
     /// Measures the next collection of a search.
     pub(super) fn search_next(&self, search: &mut UsageSearch, work: &mut usize) -> Result<(), StoreFailure> {
         let Some(&(partition, keyspace, bytes_min)) = search.left.last() else { return Ok(()) };
-        let (whole, mut next) = (span_of(&keyspace.0.to_be_bytes()), None);
+        let whole = span_of(&keyspace.0.to_be_bytes());
+        let mut next = None;
         let rest = KeySpan { from: whole.from.max(std::mem::take(&mut search.from)), to: whole.to };
         *work += SEEK_WORK;
         rows_within(&self.rows, partition, &rest, |key, _| {
@@ -109,7 +111,8 @@ impl Snapshot {
         to: Option<Bytes>,
         work: &mut usize,
     ) -> Result<SubtreeBytes, StoreFailure> {
-        let (mut rest, mut bytes) = (KeySpan { from: Bytes::new(), to }, SubtreeBytes::default());
+        let mut rest = KeySpan { from: Bytes::new(), to };
+        let mut bytes = SubtreeBytes::default();
         for number in (1..self.root(partition)?.level).rev() {
             let (mut ranges, _) = Level { partition, number }.within(&self.ranges, &rest)?;
             *work += SEEK_WORK + ranges.len();
@@ -129,7 +132,8 @@ impl Snapshot {
         rows_max: usize,
         work: &mut usize,
     ) -> Result<Option<SubtreeBytes>, StoreFailure> {
-        let (mut count, mut bytes) = (0, SubtreeBytes::default());
+        let mut count = 0;
+        let mut bytes = SubtreeBytes::default();
         rows_within(&self.rows, partition, span, |key, value| {
             count += 1;
             let size = RowSize::of(Row::decode(key.as_bytes(), value).as_ref(), value);

@@ -57,7 +57,9 @@ impl<'a> Group<'a> {
         }
         let records_count = u32::from_be_bytes(fields.take()?);
         let body = whole[HEAD_BYTES..].get(..fields.length()?)?;
-        let [first, last, previous] = [fields.lsn()?, fields.lsn()?, fields.lsn()?];
+        let first = fields.lsn()?;
+        let last = fields.lsn()?;
+        let previous = fields.lsn()?;
         Some(Self { epoch, whole, records_count, first, last, previous, body })
     }
 
@@ -192,7 +194,8 @@ impl<'a> Fields<'a> {
     fn record(&mut self) -> Option<WalRecord> {
         let lsn = self.lsn()?;
         let [flags] = self.take()?;
-        let (key_bytes, delta_bytes) = (self.length()?, self.length()?);
+        let key_bytes = self.length()?;
+        let delta_bytes = self.length()?;
         let key = RowKey::decode(self.bytes(key_bytes)?)?;
         let delta = Bytes::copy_from_slice(self.bytes(delta_bytes)?);
         (flags <= 1).then_some(WalRecord { lsn, key, delta, heals: flags == 1, index_bytes: 0 })

@@ -75,7 +75,8 @@ impl SegmentHeader {
         if number(0) != store_id {
             return Err(Foreign::Store);
         }
-        let (first, previous) = (Lsn(number(3)), Lsn(number(4)));
+        let first = Lsn(number(3));
+        let previous = Lsn(number(4));
         Ok(Some(Self { store_id, epoch: number(1), bytes: number(2), first, previous }))
     }
 }

@@ -13,7 +13,8 @@ fn until(end: u64, mut operation: Operation) -> Operation {
 }
 
 fn delta_at(wall: u64, number: u16, operation: &Operation, seen: &Object) -> Object {
-    let (actor, hlc) = (writer(number), Hlc(0).next(WallTime(wall)));
+    let actor = writer(number);
+    let hlc = Hlc(0).next(WallTime(wall));
     let prev = seen.context.max(actor);
     let mint = Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None };
     let delta = bind(operation, &mint, &seen.excerpt(&Footprint::of(operation).unwrap())).unwrap();
@@ -40,10 +41,11 @@ fn an_addition_after_an_expiry_resets_its_own_cell_or_is_noticed() {
     expired.expire(Conflict::Siblings, WallTime(9));
     assert_eq!(shown(&expired, Conflict::Siblings), "absent");
 
-    let (dot, total) = (Dot { actor: writer(1), n: 4 }, Some(Totals { p: 5, n: 1 }));
+    let dot = Dot { actor: writer(1), n: 4 };
+    let total = Some(Totals { p: 5, n: 1 });
     let mint = Mint { dot, prev: 3, hlc: Hlc(0).next(WallTime(9)), total };
-    let [blind, read] =
-        [&Object::default(), &expired].map(|seen| bind(&patch(&[("m.n", add(5))]), &mint, seen).unwrap());
+    let blind = bind(&patch(&[("m.n", add(5))]), &mint, &Object::default()).unwrap();
+    let read = bind(&patch(&[("m.n", add(5))]), &mint, &expired).unwrap();
     assert!(expired.is_revived_by(&blind) && !expired.is_revived_by(&read));
     assert_eq!(shown(&merge(&expired, &read), Conflict::Siblings), "{m:{n:#5}}");
     let sibling = update("m", update("n", Operation::AddSibling { value: Value::json("50") }));
@@ -109,8 +111,8 @@ fn additions_with_lifetimes_agree_with_the_model() {
 fn compare(conflict: Conflict, mode: Mode, number: usize) {
     let mut states = vec![(Object::default(), History::new(mode)); 2];
     for step in 1..=3_u16 {
-        let (choice, date) =
-            (number / 2 / CHOICES_COUNT.pow(u32::from(step) - 1) % CHOICES_COUNT, 10 * u64::from(step));
+        let choice = number / 2 / CHOICES_COUNT.pow(u32::from(step) - 1) % CHOICES_COUNT;
+        let date = 10 * u64::from(step);
         let write = |json: Json| (Operation::Replace { value: Value::json(json.to_string()) }, Change::Write(json));
         let (part, change) = match (choice / 2, number % 2) {
             (0..3, 0) => (add(1 << step), Change::Add(1 << step)),
@@ -126,8 +128,8 @@ fn compare(conflict: Conflict, mode: Mode, number: usize) {
         let mut operation = patch(&[("f", part)]);
         operation.expire_by_default(expires_at.map(WallTime));
 
-        let (seen, (mut object, mut model)) =
-            (&states[usize::from(step) - choice % 2], states[usize::from(step)].clone());
+        let seen = &states[usize::from(step) - choice % 2];
+        let (mut object, mut model) = states[usize::from(step)].clone();
         let author = Writer { actor: step.into(), date, made_at: date, expires_at, seen: Some(&seen.1), found: None };
         model.merge(&author.bind_with_expiry_marks(&Request::Patch(vec![(path("f"), change)]), &model));
         object.merge_into(&delta_at(date, step, &operation, &seen.0));

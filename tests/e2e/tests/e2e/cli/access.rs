@@ -44,7 +44,8 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let create =
         |name: &str, grant: &str| servers.run(0, &["token", "create", name, "--grant", grant]).ok().trim().to_owned();
-    let (reader, ada) = (create("reader", "read:app"), create("ada", "write:app/user:ada"));
+    let reader = create("reader", "read:app");
+    let ada = create("ada", "write:app/user:ada");
 
     Place::new().run(&["--url", servers.url(0), "get", "app/user:ada/name"]).fails("unauthenticated", 7);
     run_as(&servers, "shoal_wrong", &["status"]).fails("unauthenticated", 7);

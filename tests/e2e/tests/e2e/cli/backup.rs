@@ -74,7 +74,8 @@ fn transfers_during_backups_keep_their_total_in_a_restore() {
     let dev = Dev::start_one();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>());
     let transfer = |n: u32| {
-        let (from, to) = (format!("core/{}/balance", n % 5), format!("savings/{}/balance", n % 3));
+        let from = format!("core/{}/balance", n % 5);
+        let to = format!("savings/{}/balance", n % 3);
         let actions = serde_json::json!([{"at": from, "add": -1}, {"at": to, "add": 1}]).to_string();
         dev.place.run_with(&["transaction", "-"], actions.as_bytes())
     };
@@ -89,12 +90,14 @@ fn transfers_during_backups_keep_their_total_in_a_restore() {
                 drop(transfer(n));
             }
         });
-        let [taken, given] = ["core", "savings"].map(|keyspace| {
+        let restored_sum = |keyspace: &str| {
             run(&format!("restore backup --keyspace {keyspace} --into {keyspace}-{kind}")).ok();
             let balance =
                 |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap()["values"][0]["json"].as_i64();
             exported(&dev, &format!("{keyspace}-{kind}")).iter().map(balance).sum::<Option<i64>>().unwrap()
-        });
+        };
+        let taken = restored_sum("core");
+        let given = restored_sum("savings");
         assert!(given > 1 && taken == -given, "{kind}: {taken} and {given}");
     }
 
@@ -147,7 +150,8 @@ fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
         place.partition(ReplicationClass::new(3, 0, 0))
     };
     let mut names = (0..100_000).map(|n| format!("z{n:05}")).filter(|name| partition(name) == partition("log"));
-    let [later, appended] = [(); 2].map(|()| names.next().unwrap());
+    let later = names.next().unwrap();
+    let appended = names.next().unwrap();
     dev.run(&["put", &format!("core/{later}/k"), "1"]).ok();
     let line = |n: u32| {
         format!(r#"{{"collection":"log","key":"{n}","type":"register","values":[{{"json":"{n:8000}"}}]}}"#) + "\n"

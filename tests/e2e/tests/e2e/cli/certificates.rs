@@ -37,9 +37,13 @@ impl Authority {
 
 #[tokio::test]
 async fn sighup_replaces_certificates_without_closing_connections() {
-    let (files, old, new) = (Place::new(), Authority::new(), Authority::new());
+    let files = Place::new();
+    let old = Authority::new();
+    let new = Authority::new();
     old.issue(&files, &[&old]);
-    let [cert, key, ca] = ["cert.pem", "key.pem", "ca.pem"].map(|name| files.path(name).display().to_string());
+    let cert = files.path("cert.pem").display().to_string();
+    let key = files.path("key.pem").display().to_string();
+    let ca = files.path("ca.pem").display().to_string();
     let mut servers =
         Servers::start_with(3, &[("SHOAL_CERT_FILE", &cert), ("SHOAL_KEY_FILE", &key), ("SHOAL_CA_FILE", &ca)]);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
@@ -86,7 +90,9 @@ async fn sighup_replaces_certificates_without_closing_connections() {
 
 #[test]
 fn config_check_refuses_a_certificate_that_other_nodes_would_refuse() {
-    let (files, own, other) = (Place::new(), Authority::new(), Authority::new());
+    let files = Place::new();
+    let own = Authority::new();
+    let other = Authority::new();
     own.issue(&files, &[&other]);
     let least = ["config", "check", "--data-dir", "d", "--name", "a"];
     let of = |names: &[&str]| {

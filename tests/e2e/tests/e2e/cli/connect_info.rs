@@ -6,8 +6,10 @@ use super::program::{Place, Ports};
 
 #[test]
 fn the_secret_and_an_address_are_enough_to_reach_a_node_that_was_started_with_flags() {
-    let (place, ports) = (Place::new(), Ports::reserve());
-    let (secret, address) = (place.write("secret", &"ab".repeat(32)), format!("127.0.0.1:{}", ports.base));
+    let place = Place::new();
+    let ports = Ports::reserve();
+    let secret = place.write("secret", &"ab".repeat(32));
+    let address = format!("127.0.0.1:{}", ports.base);
     let flags = ["--data-dir", "data", "--name", "a", "--listen", &address, "--secret-file", &secret];
     let url = place.run(&[&["connect-info"], &flags[..]].concat()).ok();
     let ca = place.run(&[&["connect-info", "--ca"], &flags[..]].concat()).ok();

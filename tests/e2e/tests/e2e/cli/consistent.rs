@@ -23,7 +23,8 @@ fn a_lifetime_outlasts_changes_and_an_export() {
     dev.run(&["keyspace", "create", "holds", "--consistent", "--ttl", "3600"]).ok();
     dev.run(&["put", "holds/seats/1", "{}"]).ok();
     dev.run(&["put", "holds/seats/2", "{}", "--expires-in", "86400"]).ok();
-    let [usual, long] = ["holds/seats/1", "holds/seats/2"].map(|address| expiry(address).unwrap());
+    let usual = expiry("holds/seats/1").unwrap();
+    let long = expiry("holds/seats/2").unwrap();
     assert!(long > usual + 3_600_000);
 
     dev.run(&["patch", "holds/seats/2", r#"{"a":1}"#]).ok();
@@ -109,7 +110,8 @@ fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_
 #[test]
 fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
     let dev = Dev::start();
-    let (key, wrong) = ("core/reports/today", u64::MAX.to_string());
+    let key = "core/reports/today";
+    let wrong = u64::MAX.to_string();
     dev.run(&["put", key, "1", "--fence", &wrong]).ok();
     dev.run(&["put", key, "2", "--fence", "7"]).fails("fenced", 5);
     let without_token =
@@ -175,7 +177,8 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     let row_stats = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
     let lock = ["lock", "core/locks/export", "--for", "600", "--wait", "0", "--", "sh", "-c", "echo $SHOAL_FENCE"];
     let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
-    let (old_version, old_fence) = (row_stats(), fence());
+    let old_version = row_stats();
+    let old_fence = fence();
 
     dev.run(&["keyspace", "drop", "core", "--yes"]).ok();
     let restored = dev.run(&["restore", "saved", "--keyspace", "core"]);

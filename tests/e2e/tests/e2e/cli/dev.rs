@@ -74,7 +74,8 @@ fn an_order_needs_the_secret_the_right_host_and_a_page_of_this_machine() {
     let access = dev.greeting["demo"].as_str().unwrap().split_once("#dev=").unwrap().1;
     let (port, secret) = access.split_once('-').unwrap();
     let address = format!("127.0.0.1:{port}");
-    let (host, secret) = (format!("Host: {address}"), format!("Authorization: Bearer {secret}"));
+    let host = format!("Host: {address}");
+    let secret = format!("Authorization: Bearer {secret}");
     let page = format!("Origin: http://{}", dev.address(0));
     let order = |headers: &[&str], body| http(&address, "POST /", headers, body).unwrap().0;
     let stop = r#"{"stop":"n1"}"#;
@@ -107,7 +108,8 @@ fn an_order_of_more_than_a_kibibyte_is_refused() {
 
 #[test]
 fn the_greeting_has_lines_for_curl_and_python_with_the_address_of_the_node() {
-    let (place, ports) = (Place::new(), Ports::reserve());
+    let place = Place::new();
+    let ports = Ports::reserve();
     let mut command = place.command(&["dev", "--nodes", "1", "--port-base", &ports.base.to_string()]);
     let mut dev = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -122,7 +124,8 @@ fn the_greeting_has_lines_for_curl_and_python_with_the_address_of_the_node() {
 
 #[test]
 fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses() {
-    let (dev, unused) = (Dev::start_one(), Ports::reserve());
+    let dev = Dev::start_one();
+    let unused = Ports::reserve();
     let via = format!("127.0.0.1:{}", unused.base);
     let mut command = dev.place.command(&["--via", &via, "--timeout", "3600", "put", "app/users/ada", "1"]);
     let mut waiting = command.stderr(Stdio::piped()).spawn().unwrap();
@@ -154,7 +157,8 @@ fn a_debug_build_warns_once_in_dev_server_and_bench() {
 
 #[test]
 fn a_refused_start_leaves_no_directory() {
-    let (place, ports) = (Place::new(), Ports::reserve());
+    let place = Place::new();
+    let ports = Ports::reserve();
     let base = ports.base.to_string();
     place.run(&["dev", "--port-base", &base, "--web-dir", "absent"]).fails("node_ended", 1);
     assert!(!place.path("shoal-dev").exists());

@@ -152,7 +152,8 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let inspected: Value = serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
     // A flush may have moved some records from the WAL to the rows.
     let store = &inspected["stores"][0];
-    let (records, rows) = (store["wal"]["records"].as_u64().unwrap(), store["rows"].as_u64().unwrap());
+    let records = store["wal"]["records"].as_u64().unwrap();
+    let rows = store["rows"].as_u64().unwrap();
     assert_eq!(records + rows, 20, "{inspected}");
     let printed = place.run(&["store", "inspect", &data]).ok();
     assert!(printed.contains("rows.redb") && printed.contains("wal-000001"), "{printed}");
@@ -193,8 +194,10 @@ fn an_export_of_pages_on_which_redb_panics_prints_only_an_error() {
 
 #[test]
 fn a_single_node_with_a_damaged_file_ends_with_that_file_and_the_command() {
-    let (place, ports) = (Place::new(), Ports::reserve());
-    let (data, listen) = (place.path("data"), format!("127.0.0.1:{}", ports.base));
+    let place = Place::new();
+    let ports = Ports::reserve();
+    let data = place.path("data");
+    let listen = format!("127.0.0.1:{}", ports.base);
     let server = ["server", "--data-dir", data.to_str().unwrap(), "--name", "a", "--listen", &listen, "--found-alone"];
     assert_eq!(place.run(&[&server[..], &["--until-stdin-closes"]].concat()).code, Some(0));
     fs::write(data.join("rows.redb"), [7; 8_192]).unwrap();

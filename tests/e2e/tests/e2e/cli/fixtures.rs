@@ -28,7 +28,8 @@ fn the_backups_of_earlier_programs_are_restored() {
 
 #[test]
 fn an_earlier_backup_keeps_its_edited_numbers_and_arrays_its_siblings_and_its_expiry() {
-    let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/edits/backup"));
+    let dev = Dev::start_one();
+    let backup = format!("{FIXTURES}/edits/backup");
     dev.run(&["restore", &backup]).ok();
     for keyspace in ["siblings", "lww", "delete_wins"] {
         let shown = fs::read_to_string(format!("{FIXTURES}/edits/{keyspace}.txt")).unwrap();
@@ -75,7 +76,8 @@ fn the_exports_of_earlier_programs_are_imported() {
 #[test]
 fn the_data_directories_of_earlier_releases_are_opened() {
     for version in VERSIONS.into_iter().filter(|version| !version.starts_with("format-")) {
-        let (place, archive) = (Place::new(), format!("{FIXTURES}/{version}/shoal-dev.tar.gz"));
+        let place = Place::new();
+        let archive = format!("{FIXTURES}/{version}/shoal-dev.tar.gz");
         assert!(place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success());
         let dev = Dev::start_with(&["--auth", "on"], place, Ports::reserve());
         check_content(&dev, version);
@@ -101,7 +103,8 @@ fn the_data_directories_of_earlier_releases_are_opened() {
 
 #[test]
 fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
-    let (place, ports) = (Place::new(), Ports::reserve());
+    let place = Place::new();
+    let ports = Ports::reserve();
     let meta = Command::new("gzip").args(["-dc", &format!("{FIXTURES}/{REFUSED}/meta.redb.gz")]).output().unwrap();
     assert!(meta.status.success(), "{meta:?}");
     fs::create_dir_all(place.path("shoal-dev/n1")).unwrap();
@@ -111,7 +114,8 @@ fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
     }
     let before = snapshot(&place.path("shoal-dev"));
 
-    let (port, listen) = (ports.base.to_string(), format!("127.0.0.1:{}", ports.base));
+    let port = ports.base.to_string();
+    let listen = format!("127.0.0.1:{}", ports.base);
     for arguments in [
         &["server", "--data-dir", "shoal-dev/n1", "--name", "n1", "--listen", &listen, "--until-stdin-closes"][..],
         &["store", "inspect", "shoal-dev/n1"],

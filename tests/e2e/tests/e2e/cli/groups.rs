@@ -44,13 +44,15 @@ pub(super) fn start_with_groups() -> Dev {
 fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
     let dev = start_with_groups();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>());
-    let [ada, bob] =
-        ["ada", "bob"].map(|name| HttpUser { address: dev.address(0), token: dev.run(&["dev", "token", name]).ok() });
+    let log_in = |name: &str| HttpUser { address: dev.address(0), token: dev.run(&["dev", "token", name]).ok() };
+    let ada = log_in("ada");
+    let bob = log_in("bob");
     let text = |value: &Value| value.as_str().unwrap().to_owned();
 
     let id =
         text(&ada.call("POST /v1/groups", Some(json!({ "kind": "project", "nonce": "1".repeat(32) })), "200")["id"]);
-    let (group, issues) = (format!("/v1/groups/{id}"), format!("app/project:{id}:issues"));
+    let group = format!("/v1/groups/{id}");
+    let issues = format!("app/project:{id}:issues");
     let put = |status| bob.call(&format!("PUT /v1/data/{issues}/1?as=document"), Some(json!({ "title": "a" })), status);
     let invite = || ada.call(&format!("POST {group}/invitations"), Some(json!({ "role": "viewer" })), "200");
     let accept = |link: Value, status| {

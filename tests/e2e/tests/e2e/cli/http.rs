@@ -7,7 +7,8 @@ use super::program::{Dev, Done};
 
 #[test]
 fn a_script_with_only_pythons_standard_library_can_use_the_api() {
-    let (dev, with_login) = (Dev::start(), start_with_groups());
+    let dev = Dev::start();
+    let with_login = start_with_groups();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/cli/api.py");
     let urls = [0, 1, 2].map(|node| format!("http://{}", dev.address(node)));
     let tokens = ["ada", "bob"].map(|name| with_login.run(&["dev", "token", name]).ok().trim().to_owned());

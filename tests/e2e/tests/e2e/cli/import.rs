@@ -157,7 +157,8 @@ fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
         .collect();
     let mut command = dev.place.command(&["import", "app"]);
     let mut import = Stepped::start(command.stdin(Stdio::piped()).stderr(Stdio::null()), dev.address(0));
-    let (mut stdin, input) = (import.process.stdin.take().unwrap(), lines.clone());
+    let mut stdin = import.process.stdin.take().unwrap();
+    let input = lines.clone();
     std::thread::spawn(move || stdin.write_all(input.as_bytes()));
     import.run_until(|| dev.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() >= 500);
     import.kill();

@@ -54,7 +54,8 @@ fn an_orphan_in_another_session_is_killed_when_the_lease_cannot_be_renewed() {
     let dev = Dev::start_one();
     let script = "trap '' TERM; (setsid sh -c 'echo $$; exec sleep 60' &); read line";
     let (mut holder, mut line) = start(&dev, &["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
-    let (orphan, _input) = (line().parse().unwrap(), holder.stdin.take());
+    let orphan = line().parse().unwrap();
+    let _input = holder.stdin.take();
 
     signal("-STOP", dev.pids()[0]);
     assert_eq!(holder.wait().unwrap().code(), Some(5));

@@ -54,9 +54,11 @@ fn text(document: &Value, member: &str) -> String {
 #[test]
 fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why() {
     let dev = start();
-    let [ada, bob] = ["ada", "bob"].map(|name| LoggedIn::new(&dev, name));
+    let ada = LoggedIn::new(&dev, "ada");
+    let bob = LoggedIn::new(&dev, "bob");
     let group = text(&ada.http("POST /v1/groups", r#"{"kind": "project"}"#), "id");
-    let (comments, key) = (format!("project:{group}:comments"), text(&bob.http("GET /v1/me", ""), "user") + ":1");
+    let comments = format!("project:{group}:comments");
+    let key = text(&bob.http("GET /v1/me", ""), "user") + ":1";
     let at = &format!("app/{comments}/{key}");
     let explains = |token: &str, part: &str| {
         let explanation = dev.run(&["policy", "check", token, at]).ok();
@@ -83,7 +85,8 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
     let batch = ada.http("POST /v1/batch", &json!([{ "at": at, "counter_add": 1 }]).to_string());
     assert!(batch.to_string().contains("forbidden"), "{batch}");
     let record = json!({ "collection": comments, "key": format!("{key}0"), "value": { "json": { "text": "forged" } } });
-    let (records, collection) = (dev.place.write("records", &format!("{record}\n")), format!("app/{comments}"));
+    let records = dev.place.write("records", &format!("{record}\n"));
+    let collection = format!("app/{comments}");
     let commands: [&[&str]; 3] =
         [&["put", "--document", at, forged], &["patch", at, forged], &["import", "app", &records]];
     for command in commands {

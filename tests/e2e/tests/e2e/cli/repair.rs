@@ -45,7 +45,8 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).ok();
     let (primaries, fallback) = preference(&servers);
     assert!(servers.run(0, &["explain", KEY]).ok().contains("The key was never written"));
-    let (away, via) = (primaries[2], primaries[0]);
+    let away = primaries[2];
+    let via = primaries[0];
     let name = |index: usize| Servers::names().nth(index).unwrap();
 
     // The first write reaches all replicas. The next two are concurrent, and one primary is down.

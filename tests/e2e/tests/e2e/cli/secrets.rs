@@ -5,7 +5,8 @@ use super::servers::Servers;
 
 #[test]
 fn the_secret_can_be_replaced_in_three_rounds_without_a_failed_write() {
-    let (old, new) = ("07".repeat(32), "08".repeat(32));
+    let old = "07".repeat(32);
+    let new = "08".repeat(32);
     let mut servers = Servers::start_first(3);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     servers.until_all_agree();

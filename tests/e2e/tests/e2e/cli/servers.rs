@@ -126,7 +126,8 @@ impl Servers {
         wanted.sort();
         let mut last = String::new();
         while let Err(seen) = (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
-            let (layouts, members) = (self.request(index, &["cluster", "status"])?, self.request(index, &["members"])?);
+            let layouts = self.request(index, &["cluster", "status"])?;
+            let members = self.request(index, &["members"])?;
             let holds = |node: &&Value| node["role"]["state"] == "active";
             let nodes = layouts["nodes"].as_array().ok_or("no nodes")?.iter();
             let mut found: Vec<String> =

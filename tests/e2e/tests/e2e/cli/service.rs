@@ -143,7 +143,8 @@ fn during_its_shutdown_delay_a_node_is_not_ready_but_serves_and_closes_connectio
     while service.is_told("GET /readyz?exclude=peers", "", "").starts_with("HTTP/1.1 200") {}
     service.create_keyspace();
 
-    let (mut kept, mut response) = (TcpStream::connect(&service.address).unwrap(), String::new());
+    let mut kept = TcpStream::connect(&service.address).unwrap();
+    let mut response = String::new();
     kept.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     kept.read_to_string(&mut response).unwrap();
     service.node.kill().unwrap();

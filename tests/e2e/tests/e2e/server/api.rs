@@ -286,7 +286,8 @@ async fn a_listing_of_a_whole_keyspace_has_small_pages_if_its_client_has_little_
     }
 
     for (path, member) in [("data/app/", "rows"), ("keyspaces/app/collections", "collections")] {
-        let (mut query, mut count) = (Some(String::new()), 0);
+        let mut query = Some(String::new());
+        let mut count = 0;
         while let Some(requested) = query {
             let page = document(&send_to(address, &format!("GET /v1/{path}{requested}"), &[], "").await);
             count += page[member].as_array().unwrap_or_else(|| panic!("{page}")).len();

@@ -53,13 +53,15 @@ async fn a_cluster_of_one_serves() {
 #[tokio::test]
 async fn concurrent_writes_of_two_clients_become_siblings() {
     let mut cluster = Cluster::start(3).await.unwrap();
-    let (ann, ben) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
+    let ann = cluster.client().await.unwrap();
+    let ben = cluster.client().await.unwrap();
     ann.create_keyspace("app", SIBLINGS).await.unwrap();
 
     cluster.cut(0, 1).await;
     let topic = ann.keyspace("app").await.unwrap().collection("chat").unwrap().register("topic").unwrap();
     let same_topic = ben.keyspace("app").await.unwrap().collection("chat").unwrap().register("topic").unwrap();
-    let (seen_by_ann, seen_by_ben) = (topic.read().await.unwrap(), same_topic.read().await.unwrap());
+    let seen_by_ann = topic.read().await.unwrap();
+    let seen_by_ben = same_topic.read().await.unwrap();
     seen_by_ann.replace("fish").await.unwrap();
     seen_by_ben.replace("bird").await.unwrap();
     cluster.heal(0, 1).await;

@@ -140,7 +140,8 @@ async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
                 responses.insert(response.request, response);
             }
             let response = responses.remove(&frame.request).unwrap();
-            let (expected, found) = (variant(&frame.body), variant(&response.body));
+            let expected = variant(&frame.body);
+            let found = variant(&response.body);
             assert_eq!((response.kind, found), (frame.kind, expected), "{file}, request {}", frame.request.0);
             learned.learn(&frame.body, &response.body);
         }

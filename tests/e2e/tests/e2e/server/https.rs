@@ -63,7 +63,8 @@ async fn a_client_that_trusts_the_clusters_ca_accepts_every_name_of_a_node() {
 #[tokio::test]
 async fn a_page_loaded_over_https_gets_wss_addresses_and_can_connect() {
     let node = Lone::start().await;
-    let (address, host) = (node.address(), node.address().to_string());
+    let address = node.address();
+    let host = node.address().to_string();
     let stream = dial(address, "127.0.0.1", &own_authority()).await.unwrap();
     let found = fetch_over(stream, "/shoal.json", &[("host", &host)]).await;
     let found: serde_json::Value = serde_json::from_slice(&found.body).unwrap();
@@ -117,8 +118,12 @@ fn with_files(data: &Path, files: &Path) -> ServerConfig {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_certificate_from_files_is_replaced_while_the_node_runs() {
-    let (data, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let [first, second, mounted, next] = ["1", "2", "mounted", "next"].map(|name| files.path().join(name));
+    let data = tempfile::tempdir().unwrap();
+    let files = tempfile::tempdir().unwrap();
+    let first = files.path().join("1");
+    let second = files.path().join("2");
+    let mounted = files.path().join("mounted");
+    let next = files.path().join("next");
     let old = issue(&first);
     std::os::unix::fs::symlink(&first, &mounted).unwrap();
     let server = serving(with_files(data.path(), &mounted)).await;
@@ -134,8 +139,10 @@ async fn a_certificate_from_files_is_replaced_while_the_node_runs() {
 
 #[tokio::test]
 async fn a_node_does_not_start_with_a_certificate_that_does_not_fit_its_key() {
-    let (data, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let [first, second] = ["1", "2"].map(|name| files.path().join(name));
+    let data = tempfile::tempdir().unwrap();
+    let files = tempfile::tempdir().unwrap();
+    let first = files.path().join("1");
+    let second = files.path().join("2");
     issue(&first);
     issue(&second);
     std::fs::copy(second.join("tls.key"), first.join("tls.key")).unwrap();

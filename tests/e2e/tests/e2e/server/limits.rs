@@ -144,7 +144,8 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
     limits.node.client_bytes_max = 100;
     let (node, _data) = alone_of_three(limits).await;
     let address = node.facts().local_address;
-    let (mut one, mut other) = (Caller::client(address).await, Caller::client(address).await);
+    let mut one = Caller::client(address).await;
+    let mut other = Caller::client(address).await;
 
     // With no other request in progress, a request of any size is accepted.
     let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
@@ -178,7 +179,8 @@ async fn above_the_request_limit_requests_are_overloaded() {
     limits.node.requests_max = 1;
     let (node, _data) = alone_of_three(limits).await;
     let address = node.facts().local_address;
-    let (mut one, mut other) = (Caller::client(address).await, Caller::client(address).await);
+    let mut one = Caller::client(address).await;
+    let mut other = Caller::client(address).await;
     one.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
     one.status().await;
     other.send_request(1, ClientRequest::Keyspace(KeyspaceRequest::List)).await;

@@ -54,7 +54,8 @@ pub(super) fn warns(status: &Status, of: &str) -> bool {
 #[tokio::test]
 async fn nodes_with_different_secrets_never_join_and_report_the_reason() {
     let data = tempfile::tempdir().unwrap();
-    let (at_a, at_b) = (free_address(), free_address());
+    let at_a = free_address();
+    let at_b = free_address();
     let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
     let b = Server::start(one_of_two(&data.path().join("b"), "b", at_b, at_a, 2)).await.unwrap();
     for (server, other) in [(&a, at_b), (&b, at_a)] {
@@ -86,7 +87,8 @@ async fn a_node_with_another_secret_does_not_join_a_running_cluster() {
 #[tokio::test]
 async fn a_node_with_the_same_secret_but_another_cluster_reports_the_reason() {
     let data = tempfile::tempdir().unwrap();
-    let (at_a, at_b) = (free_address(), free_address());
+    let at_a = free_address();
+    let at_b = free_address();
     let a = one_of_two(&data.path().join("a"), "a", at_a, at_b, 1);
     let b = one_of_two(&data.path().join("b"), "b", at_b, at_a, 1);
     let a = Server::start(a).await.unwrap();
@@ -101,7 +103,8 @@ async fn a_node_with_the_same_secret_but_another_cluster_reports_the_reason() {
 #[tokio::test]
 async fn a_seed_that_starts_later_is_found() {
     let data = tempfile::tempdir().unwrap();
-    let (at_a, at_b) = (free_address(), free_address());
+    let at_a = free_address();
+    let at_b = free_address();
     let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
     status_when(&a, |status| warns(status, &format!("seed {at_b}: "))).await;
     // This node has only itself as a seed, so the other one must try again.
@@ -113,7 +116,8 @@ async fn a_seed_that_starts_later_is_found() {
 #[tokio::test]
 async fn a_seed_is_found_once_its_certificate_is_corrected() {
     let data = tempfile::tempdir().unwrap();
-    let (at_a, at_b) = (free_address(), free_address());
+    let at_a = free_address();
+    let at_b = free_address();
     let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
     let wrong = Server::start(one_of_two(&data.path().join("wrong"), "b", at_b, at_b, 2)).await.unwrap();
     status_when(&a, |status| warns(status, ANOTHER_SECRET)).await;
@@ -142,7 +146,8 @@ async fn any_two_nodes_find_each_other_again_in_any_order_without_the_third() {
 #[tokio::test]
 async fn weights_reach_the_first_layout() {
     let data = tempfile::tempdir().unwrap();
-    let (at_a, at_b) = (free_address(), free_address());
+    let at_a = free_address();
+    let at_b = free_address();
     let a = one_of_two(&data.path().join("a"), "a", at_a, at_a, 1);
     let b = one_of_two(&data.path().join("b"), "b", at_b, at_a, 1);
     let a = Server::start(ServerConfig { weight: 30, ..a }).await.unwrap();
@@ -167,7 +172,8 @@ async fn weights_reach_the_first_layout() {
 #[tokio::test]
 async fn a_node_is_reached_although_its_name_resolves_to_another_address() {
     let data = tempfile::tempdir().unwrap();
-    let (at_a, at_b) = (free_address(), SocketAddr::from(([127, 0, 0, 23], free_address().port())));
+    let at_a = free_address();
+    let at_b = SocketAddr::from(([127, 0, 0, 23], free_address().port()));
     let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_a, 1)).await.unwrap();
     let advertise_peer = vec![format!("localhost:{}", at_b.port())];
     let b = ServerConfig { advertise_peer, ..one_of_two(&data.path().join("b"), "b", at_b, at_a, 1) };

@@ -27,7 +27,9 @@ async fn a_broken_path_is_reported_only_by_the_two_nodes_at_its_ends() {
     cluster.cut(0, 1).await;
     cluster.settled().await.unwrap();
     let views = cluster.client_of(2).await.unwrap().member_views().await.unwrap();
-    let [a, b, c] = [0, 1, 2].map(|index| cluster.node(index));
+    let a = cluster.node(0);
+    let b = cluster.node(1);
+    let c = cluster.node(2);
     for (viewer, seen, is_reachable) in
         [(a, b, false), (b, a, false), (a, c, true), (c, a, true), (b, c, true), (c, b, true)]
     {
@@ -66,7 +68,8 @@ struct Two {
 impl Two {
     async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let (at_a, at_b) = (free_address(), free_address());
+        let at_a = free_address();
+        let at_b = free_address();
         let node = |name: &str, listen| ServerConfig {
             listen,
             seeds: vec![at_a.to_string()],
@@ -76,7 +79,8 @@ impl Two {
             secrets: Some(ClusterSecrets::one(secret(1))),
             ..config(&data.path().join(name), name)
         };
-        let (config_of_a, config_of_b) = (node("a", at_a), node("b", at_b));
+        let config_of_a = node("a", at_a);
+        let config_of_b = node("b", at_b);
         let a = Server::start(config_of_a.clone()).await.unwrap();
         let b = Server::start(config_of_b.clone()).await.unwrap();
         assert!(a.serves().await && b.serves().await);
@@ -198,7 +202,8 @@ async fn a_second_copy_of_a_deployment_does_not_affect_the_running_cluster() {
     let b = two.b.as_ref().unwrap();
     let before = [two.a.status().await.unwrap(), b.status().await.unwrap()];
 
-    let (empty_a, empty_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let empty_a = tempfile::tempdir().unwrap();
+    let empty_b = tempfile::tempdir().unwrap();
     let duplicate_of_a = start_again(&two.config_of_a, empty_a.path()).await;
     let duplicate_of_b = start_again(&two.config_of_b, empty_b.path()).await;
     status_when(&duplicate_of_a, waits_for_another).await;

@@ -253,7 +253,8 @@ async fn the_idle_connection_of_a_revoked_token_is_closed() {
         let token = operator.create_token(name, vec!["read:*".parse().unwrap()], None).await.unwrap();
         Caller::with_token(server.facts().local_address, token).await
     };
-    let (mut revoked, mut valid) = (connect("ada").await, connect("bob").await);
+    let mut revoked = connect("ada").await;
+    let mut valid = connect("bob").await;
 
     let credentials = operator.credentials().await.unwrap();
     operator.revoke(credentials.iter().find(|credential| credential.name == "ada").unwrap().id()).await.unwrap();

@@ -16,7 +16,8 @@ use super::caller::{Caller, config, secret, serving};
 
 #[tokio::test]
 async fn the_error_for_a_used_port_names_it() {
-    let (data, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let server = Server::start(config(data.path(), "a")).await.unwrap();
     let mut second = config(other.path(), "b");
     second.listen = server.facts().local_address;
@@ -63,7 +64,8 @@ async fn the_configuration_is_checked_before_any_file_is_changed() {
     let data = tempfile::tempdir().unwrap();
     let absent = data.path().join("absent");
     let mut open = config(&absent, "a");
-    (open.secrets, open.listen) = (None, "0.0.0.0:0".parse().unwrap());
+    open.secrets = None;
+    open.listen = "0.0.0.0:0".parse().unwrap();
     let error = Server::start(open).await.unwrap_err();
     assert!(matches!(error, StartError::Config(ConfigError::NoSecret { .. })), "{error}");
     assert!(!absent.exists());
@@ -83,13 +85,17 @@ async fn a_killed_node_can_be_started_again_at_once() {
 
 #[tokio::test]
 async fn nodes_trust_each_other_while_the_secret_is_replaced() {
-    let (data_a, data_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data_a = tempfile::tempdir().unwrap();
+    let data_b = tempfile::tempdir().unwrap();
     let both = |newest: u8, oldest: u8| {
         let line = |byte: u8| format!("{byte:02x}").repeat(32);
         ClusterSecrets::parse(&format!("{}\n{}", line(newest), line(oldest))).ok()
     };
     let mut a = config(data_a.path(), "a");
-    (a.expect, a.found_alone, a.cluster_id, a.secrets) = (2, false, Some(ClusterId(5)), both(1, 2));
+    a.expect = 2;
+    a.found_alone = false;
+    a.cluster_id = Some(ClusterId(5));
+    a.secrets = both(1, 2);
     let mut b = ServerConfig { data_dir: data_b.path().to_owned(), name: "b".to_owned(), ..a.clone() };
     b.secrets = both(2, 1);
     let a = Server::start(a).await.unwrap();

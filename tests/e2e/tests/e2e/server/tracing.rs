@@ -114,7 +114,8 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
         let parent = format!("00-{trace}-00f067aa0ba902b7-{flags}");
         fetch(facts.local_address, "/v1/data/app/people/visits", &[("traceparent", &parent)]).await
     };
-    let [unrecorded, recorded] = ["1".repeat(32), "2".repeat(32)];
+    let unrecorded = "1".repeat(32);
+    let recorded = "2".repeat(32);
     assert_eq!(send(&unrecorded, "00").await.status, 200);
     assert_eq!(send(&recorded, "01").await.status, 200);
 

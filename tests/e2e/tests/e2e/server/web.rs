@@ -196,7 +196,8 @@ async fn a_stopping_node_sends_pages_a_goodbye() {
 
 #[tokio::test]
 async fn a_page_finds_the_nodes_and_the_clients_files() {
-    let (data, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let files = tempfile::tempdir().unwrap();
     std::fs::write(files.path().join("index.js"), "export const connect = 1;").unwrap();
     std::fs::write(files.path().join("shoal_bg.wasm"), "\0asm").unwrap();
     let origins = ["http://tunnel.example:1", "https://db.example"].map(str::to_owned).to_vec();

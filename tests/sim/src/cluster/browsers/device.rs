@@ -277,7 +277,8 @@ impl BrowserDevice {
         if cx.ledger.backdrop != Backdrop::Quiet {
             return self.act(cx, event);
         }
-        let (before, mut actions) = (self.shown_items(cx), Vec::new());
+        let before = self.shown_items(cx);
+        let mut actions = Vec::new();
         event(&mut self.tab, client_clock(cx.world.now, 0), &mut actions);
         let after = self.shown_items(cx);
         if before != after {
@@ -295,7 +296,8 @@ impl BrowserDevice {
     }
 
     fn perform(&mut self, cx: &mut BrowserContext<'_>, actions: Vec<Action>) {
-        let (now, mut actions) = (client_clock(cx.world.now, 0), VecDeque::from(actions));
+        let now = client_clock(cx.world.now, 0);
+        let mut actions = VecDeque::from(actions);
         while let Some(action) = actions.pop_front() {
             let mut further = Vec::new();
             match action {

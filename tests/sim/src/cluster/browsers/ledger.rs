@@ -131,7 +131,8 @@ impl BrowserLedger {
                 record.halved |= shown.map_or(0, |shown| field(shown, "c") ^ field(shown, "s"));
                 // The write of a document reads first if its key is not held, or if its counter was summed meanwhile.
                 if shown.is_none() || self.backdrop == Backdrop::Days {
-                    (may_remove, record.is_dated) = (Items::MAX, true);
+                    may_remove = Items::MAX;
+                    record.is_dated = true;
                 }
             }
         }
@@ -205,7 +206,8 @@ impl BrowserLedger {
 
     /// Checks what the cluster shows when no write is pending.
     pub(super) fn check(&self, key: usize, stored: &View) -> Result<(), String> {
-        let (record, shown) = (&self.keys[key], items(stored));
+        let record = &self.keys[key];
+        let shown = items(stored);
         let added = self.union(key, PageWrite::has_happened, |write| write.adds);
         let removed = self.union(key, PageWrite::has_happened, |write| write.removes);
         let refused = self.union(key, |write| write.told == Promise::Refused, |write| write.adds);
@@ -234,7 +236,8 @@ impl BrowserKey {
 
     /// Returns the items of patches that show in one field only.
     fn halves(&self, shown: &View) -> Items {
-        let (counted, listed) = (field(shown, "c"), field(shown, "s"));
+        let counted = field(shown, "c");
+        let listed = field(shown, "s");
         let halves = if self.is_dated { listed & !counted } else { listed ^ counted };
         if self.kind == DataType::Document { halves } else { 0 }
     }
@@ -250,7 +253,8 @@ impl DataType {
     fn draw(self, dice: &mut Dice, item: i64, shown: &View) -> (Operation, Option<Items>) {
         let all = items(shown);
         let first = all & all.wrapping_neg();
-        let (add, insert) = (Operation::CounterAdd { by: item }, Operation::SetAdd { element: Element::Int(item) });
+        let add = Operation::CounterAdd { by: item };
+        let insert = Operation::SetAdd { element: Element::Int(item) };
         let value = Value::json(item.to_string());
         let patch = |counter: Operation, set: Operation| {
             let parts = vec![(vec!["c".to_owned()], counter), (vec!["s".to_owned()], set)];

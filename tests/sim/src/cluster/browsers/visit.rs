@@ -24,7 +24,8 @@ pub(super) struct Visit {
 
 impl Visit {
     pub(super) fn begin(cx: &mut BrowserContext<'_>, device: BrowserDevice, pace_ms: u64) -> Self {
-        let (step_at, connect_at) = (cx.world.now + Duration::from_millis(pace_ms), Some(cx.world.now));
+        let step_at = cx.world.now + Duration::from_millis(pace_ms);
+        let connect_at = Some(cx.world.now);
         let mut visit = Self { device, pace_ms, steps_left: STEPS_COUNT, step_at, connect_at, wake_at: None };
         visit.drive(cx, None);
         visit
@@ -71,7 +72,8 @@ impl Visit {
     }
 
     fn step(&mut self, cx: &mut BrowserContext<'_>) {
-        let (now, device) = (cx.world.now, &mut self.device);
+        let now = cx.world.now;
+        let device = &mut self.device;
         self.steps_left -= 1;
         // After a short pause, the next step meets the commits and requests of this one.
         let pause_ms_max = device.dice.pick(&[8, self.pace_ms]);

@@ -42,7 +42,8 @@ pub(super) fn draw(world: &mut World, history: &History, space: usize) -> (Scan,
         }
     };
     let limit = world.dice.pick(&[1, 3, 100]);
-    let (reverse, values) = (world.dice.percent(30), world.dice.percent(80));
+    let reverse = world.dice.percent(30);
+    let values = world.dice.percent(80);
     let keyspace = info.id;
     let scan = Scan {
         keyspace,
@@ -66,7 +67,8 @@ impl Floors {
     pub(super) fn check(&self, world: &mut World, history: &mut History, scan: &Scan, page: &Page) {
         world.count("scans");
         let in_order = |pair: &[shoal_protocol::client::Row]| {
-            let (a, b) = ((&pair[0].collection, &pair[0].key), (&pair[1].collection, &pair[1].key));
+            let a = (&pair[0].collection, &pair[0].key);
+            let b = (&pair[1].collection, &pair[1].key);
             if scan.reverse { a > b } else { a < b }
         };
         if !page.rows.windows(2).all(in_order) || page.rows.len() > scan.limit as usize {

@@ -92,7 +92,8 @@ impl Client {
         let BoundWrite { key, bound, .. } = refused;
         let Write { operation, observed, fate, .. } = &history.keys[*key].writes[refused.write];
         let read = Observed { object: observed.clone(), contexts: bound.contexts.clone() };
-        let (place, spec) = (&bound.place, &history.space_of(*key).spec);
+        let place = &bound.place;
+        let spec = &history.space_of(*key).spec;
         let intent = session::Intent {
             place,
             spec,

@@ -17,7 +17,8 @@ use crate::cluster::world::client_clock;
 impl Application<'_> {
     /// Sends a random put or delete, once.
     pub(super) fn propose(&mut self, index: usize) {
-        let (world, document) = (&mut self.sim.world, &mut self.documents[index]);
+        let world = &mut self.sim.world;
+        let document = &mut self.documents[index];
         let Some(edit) = document.draw(&mut world.dice, world.now, false) else { return };
         let condition = Condition::Always;
         let change = match &edit.parts[..] {
@@ -26,11 +27,13 @@ impl Application<'_> {
         };
 
         // The ledger knows no value that outlasts its expiry, as a consistent one may.
-        let (number, seen) = (document.writes.len(), document.select(|_| true));
+        let number = document.writes.len();
+        let seen = document.select(|_| true);
         let binding = Some(Binding { date: Hlc::default(), session: None, context: Context::default() });
         document.push(Edit { expires_at: None, seen, binding, ..edit });
 
-        let (place, fence) = (document.place.clone(), Some(Version(number as u64)));
+        let place = document.place.clone();
+        let fence = Some(Version(number as u64));
         let stamp = Stamp::of(client_clock(world.now, 0).wall);
         let idempotency_key = IdempotencyKey { slot: world.dice.number(), stamp };
         let request = if world.dice.percent(50) {
@@ -49,7 +52,8 @@ impl Application<'_> {
         number: usize,
         response: Option<Result<ClientResponse, RequestError>>,
     ) {
-        let (world, writes) = (&mut self.sim.world, &mut self.documents[index].writes);
+        let world = &mut self.sim.world;
+        let writes = &mut self.documents[index].writes;
         match response {
             Some(Ok(ClientResponse::Decided(Ok(_)) | ClientResponse::Transacted(Ok(_)))) => {
                 world.count("consistent documents written");

@@ -118,7 +118,8 @@ impl HotDocument {
         self.pruned.prune();
         self.model.merge(&delta);
 
-        let [seen, found] = [copy, self.copies.last().filter(|_| *is_offline)].map(|read| Some(read?.writes_count));
+        let seen = copy.map(|read| read.writes_count);
+        let found = self.copies.last().filter(|_| *is_offline).map(|read| read.writes_count);
         let line =
             format!("{}: {actor:?} at {date:?}, saw {seen:?} and found {found:?}: {request:?}", self.log.len() + 1);
         self.log.push((actor, *date, line));
@@ -128,7 +129,8 @@ impl HotDocument {
 impl Application<'_> {
     /// Repeats the writes of a hot document that are not settled, or begins its next round.
     pub(super) fn advance_hot(&mut self, index: usize, is_last: bool) {
-        let (world, hot) = (&mut self.sim.world, &mut self.hot[index]);
+        let world = &mut self.sim.world;
+        let hot = &mut self.hot[index];
         if hot.in_flight_count > 0 {
             return;
         }
@@ -151,7 +153,8 @@ impl Application<'_> {
 
     /// Compares a read with the model, and sends the writes of its round.
     pub(super) fn on_hot_read(&mut self, index: usize, is_last: bool, response: Response) {
-        let (world, hot) = (&mut self.sim.world, &mut self.hot[index]);
+        let world = &mut self.sim.world;
+        let hot = &mut self.hot[index];
         hot.in_flight_count = 0;
         let Some(Ok(ClientResponse::Got(Got { object, context, horizon, .. }))) = response else { return };
         let object = Object::decode(&object).expect("nodes send canonical objects");
@@ -183,7 +186,8 @@ impl Application<'_> {
 
         // A put replaces the values that may be pruned, and the hidden fields that may be purged. No device keeps such a read.
         if !is_determined || hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none() {
-            let (request, copy) = (request::draw_put(&mut world.dice), Some(hot.copies.len() - 1));
+            let request = request::draw_put(&mut world.dice);
+            let copy = Some(hot.copies.len() - 1);
             self.write_hot(index, &Plan { request, date, copy, is_offline: false });
             self.hot[index].copies.pop();
         } else {
@@ -192,12 +196,14 @@ impl Application<'_> {
     }
 
     fn write_round(&mut self, index: usize, now: Hlc) {
-        let (purged, hot) = (self.purgeable_day(index), &mut self.hot[index]);
+        let purged = self.purgeable_day(index);
+        let hot = &mut self.hot[index];
         hot.copies.drain(..hot.copies.len().saturating_sub(COPIES_MAX));
         hot.copies.retain(|copy| hot.log[copy.writes_count..].iter().all(|(actor, ..)| !actor.has_ended_by(purged)));
 
         for _ in 0..self.sim.world.dice.between(1, 3) {
-            let (dice, hot) = (&mut self.sim.world.dice, &mut self.hot[index]);
+            let dice = &mut self.sim.world.dice;
+            let hot = &mut self.hot[index];
             let is_offline = dice.percent(40);
             let copy = if is_offline || dice.percent(20) { dice.index(hot.copies.len()) } else { hot.copies.len() - 1 };
             hot.first_concurrent = hot.first_concurrent.min(hot.copies[copy].writes_count);
@@ -212,8 +218,10 @@ impl Application<'_> {
     /// Binds a write as a browser does, and sends it, if a recent session can take it.
     fn write_hot(&mut self, index: usize, plan: &Plan) {
         let purged = self.purgeable_day(index);
-        let (world, hot) = (&mut self.sim.world, &mut self.hot[index]);
-        let (operation, wall) = (&request::operation(&plan.request), client_clock(world.now, 0).wall);
+        let world = &mut self.sim.world;
+        let hot = &mut self.hot[index];
+        let operation = &request::operation(&plan.request);
+        let wall = client_clock(world.now, 0).wall;
         let observed = &plan.copy.map(|copy| hot.copies[copy].observed.clone()).unwrap_or_default();
         let quorum = Some(if world.dice.percent(30) { QuorumMode::Sloppy } else { QuorumMode::Strict });
         let intent = Intent { place: &hot.place, spec: &hot.spec, operation, observed, w: None, quorum, level: None };
@@ -251,7 +259,8 @@ impl Application<'_> {
     }
 
     pub(super) fn on_hot_written(&mut self, index: usize, bound: BoundOperation, response: Response) {
-        let (purged, hot) = (self.purgeable_day(index), &mut self.hot[index]);
+        let purged = self.purgeable_day(index);
+        let hot = &mut self.hot[index];
         hot.in_flight_count -= 1;
         hot.is_abandoned |= hot.log[hot.first_concurrent..].iter().any(|(actor, ..)| actor.has_ended_by(purged));
         match response {

@@ -153,7 +153,8 @@ impl Document {
     fn shown(&self, writes: Edits, field: &str, wall: WallTime) -> Vec<Reading> {
         let mut live = Reading::new();
         let mut candidates = Vec::new();
-        let (mut sum, mut additions) = (0, 0);
+        let mut sum = 0;
+        let mut additions = 0;
         for (bit, write) in self.each(writes | self.carried(writes, field)) {
             let Some(part) = write.part(field) else { continue };
             let is_live = !self.is_removed(writes, bit, field, part);

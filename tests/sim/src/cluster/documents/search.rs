@@ -37,11 +37,15 @@ impl Search {
         } else {
             Scan::new(keyspace, ScanScope::Collection(collection), dice.pick(&[1, 1, 2, 3, 100]))
         };
-        let [from, to, prefix] = ["11", "2", "1"].map(|key| dice.percent(10).then(|| Bytes::from(key)));
+        let from = dice.percent(10).then(|| Bytes::from("11"));
+        let to = dice.percent(10).then(|| Bytes::from("2"));
+        let prefix = dice.percent(10).then(|| Bytes::from("1"));
         let counts = dice.percent(20);
         let aggregated = (counts && dice.percent(60)).then(|| dice.pick(&PATHS));
         let filter = Filter { aggregated, ..Filter::draw(dice) };
-        let (prefix, reverse, values) = (prefix.unwrap_or_default(), filter.reverse, dice.percent(80));
+        let prefix = prefix.unwrap_or_default();
+        let reverse = filter.reverse;
+        let values = dice.percent(80);
         Self { scan: Scan { from, to, prefix, reverse, values, ..scan }, filter, counts, pages: Vec::new() }
     }
 
@@ -120,7 +124,8 @@ impl Search {
             return Ok(());
         };
         let window = Window { time: *first.time.start()..=*last.time.end() };
-        let (mut least, mut most) = (0, 0);
+        let mut least = 0;
+        let mut most = 0;
         let mut totals = self.filter.aggregated.map(|path| (path, TotalBounds::new()));
         for document in documents {
             let readings = document.readings(&window);

@@ -41,7 +41,9 @@ impl TotalBounds {
                 .flat_map(|page| scalars(&page.aggregates[at].parse::<serde_json::Value>().expect("nodes send JSON")))
                 .collect()
         });
-        let (sum, min, max) = (sum(&sums), min(&minima), max(&maxima));
+        let sum = sum(&sums);
+        let min = min(&minima);
+        let max = max(&maxima);
         if is_within(&self.sum, &sum) && is_within(&self.min, &min) && is_within(&self.max, &max) {
             Ok(())
         } else {

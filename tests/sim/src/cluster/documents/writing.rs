@@ -33,7 +33,8 @@ impl Application<'_> {
         if self.documents[index].spec.kind.has_versions() {
             return self.propose(index);
         }
-        let (world, document) = (&mut self.sim.world, &mut self.documents[index]);
+        let world = &mut self.sim.world;
+        let document = &mut self.documents[index];
         let is_blind = observed.contexts.is_empty();
         let now = client_clock(world.now, 0);
         let is_absent = !is_blind && observed.object.is_absent(document.spec.conflict(), now.wall);
@@ -43,7 +44,8 @@ impl Application<'_> {
             return;
         }
 
-        let (w, quorum) = (world.dice.percent(15).then_some(1), world.dice.percent(30).then_some(QuorumMode::Sloppy));
+        let w = world.dice.percent(15).then_some(1);
+        let quorum = world.dice.percent(30).then_some(QuorumMode::Sloppy);
         let operation = &edit.operation();
         let intent =
             Intent { place: &document.place, spec: &document.spec, operation, observed, w, quorum, level: None };
@@ -66,7 +68,8 @@ impl Application<'_> {
 
     /// Lets a node bind a patch or a whole write. The ledger knows what that has seen only if all other writes are settled.
     pub(super) fn write_without_session(&mut self, index: usize) {
-        let (world, document) = (&mut self.sim.world, &mut self.documents[index]);
+        let world = &mut self.sim.world;
+        let document = &mut self.documents[index];
         let seen = document.settled_by(world.now);
         let Some(edit) = document.draw(&mut world.dice, world.now, seen == 0) else { return };
         let operation = edit.operation();
@@ -91,7 +94,8 @@ impl Application<'_> {
     }
 
     pub(super) fn on_written(&mut self, unsettled: Unsettled, response: Option<Result<ClientResponse, RequestError>>) {
-        let (world, edit) = (&mut self.sim.world, &mut self.documents[unsettled.document].writes[unsettled.write]);
+        let world = &mut self.sim.world;
+        let edit = &mut self.documents[unsettled.document].writes[unsettled.write];
         let mut verdict = match &response {
             Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 && !written.weak => {
                 world.count(if unsettled.bound.is_some() { "acks" } else { "acks without a session" });

@@ -123,7 +123,8 @@ impl Driver {
 
         let worked = |(device, time)| (time - before.get(&device).copied().unwrap_or_default(), device);
         let (busy, device): (Duration, _) = self.sim.world.busy_times().into_iter().map(worked).max().expect("work");
-        let [hostile, honest] = [0, 1].map(|side| self.served(side, period));
+        let hostile = self.served(0, period);
+        let honest = self.served(1, period);
         Phase { hostile, honest, bottleneck: format!("{device:?}"), idle: 1.0 - busy.div_duration_f64(period) }
     }
 
@@ -183,7 +184,8 @@ impl Driver {
 
         let call =
             ClientCall { deadline_ms: task.load.deadline_ms, request: self.dataset.request(task.kind, &occasion) };
-        let (node, attempt) = (number % task.load.nodes_count, (number as u64) << 32 | self.attempts_count);
+        let node = number % task.load.nodes_count;
+        let attempt = (number as u64) << 32 | self.attempts_count;
         world.send_request(task.client, node, attempt, ClientMessage::Call(task.session, Box::new(call)));
         if let Some(after) = task.load.hangs_up_after {
             world.plan_hang_up(after, node, task.client, task.session);
@@ -233,7 +235,8 @@ impl Driver {
 impl Party {
     /// Registers a signing key whose users may read and write everything.
     fn register(sim: &mut Sim, name: &str) -> Self {
-        let (proof, grants) = (Proof::SigningKey(token_hash(name)), vec![Grant::everywhere(Right::Write)]);
+        let proof = Proof::SigningKey(token_hash(name));
+        let grants = vec![Grant::everywhere(Right::Write)];
         let credential = Credential { name: name.into(), proof, grants, expires_at: None };
         let add = ClientRequest::Access(AccessRequest::Add(credential.clone()));
         sim.insist(0, &add).expect("a response").expect("the credential is stored");

@@ -70,7 +70,8 @@ impl Spike {
             clients.offer(3 * capacity_per_s);
         }
 
-        let (mut after_s, mut recovery_s) = (0, 0);
+        let mut after_s = 0;
+        let mut recovery_s = 0;
         while after_s < recovery_s + HEALTHY_S && recovery_s <= RECOVERY_S_MAX {
             after_s += 1;
             if !clients.offer(capacity_per_s / 2) {
@@ -91,7 +92,8 @@ impl RetryingClients {
     fn new(spike: Spike) -> Self {
         let mut driver = Driver::prepared_for([spike.kind].into());
         let world = &mut driver.sim.world;
-        let (principal, first) = (world.principals[&0].clone(), world.principals.len());
+        let principal = world.principals[&0].clone();
+        let first = world.principals.len();
         let clients: Vec<usize> = (first..first + 2 * TICKS_PER_S).collect();
         world.principals.extend(clients.iter().map(|client| (*client, principal.clone())));
         let session = world.grant_session(first, 0).expect("a session");
@@ -123,7 +125,8 @@ impl RetryingClients {
     /// Sends the retries and `new_count` further requests, and runs the cluster until the next tick.
     fn tick(&mut self, new_count: usize) {
         self.clients.rotate_left(1);
-        let (world, client) = (&mut self.driver.sim.world, self.clients[0]);
+        let world = &mut self.driver.sim.world;
+        let client = self.clients[0];
         for earlier_count in self.due.drain(..).chain(std::iter::repeat_n(0, new_count)) {
             self.attempts_count += 1;
             self.open.insert(self.attempts_count, earlier_count);

@@ -54,7 +54,8 @@ pub fn divergence_and_reconciliation() -> String {
     story.tell_held();
 
     story.say("Two clients read D2.");
-    let (first, second) = (story.get("Sy"), story.get("Sz"));
+    let first = story.get("Sy");
+    let second = story.get("Sz");
 
     story.say("The first writes D3 through Sy. \"D3 ([Sx,2],[Sy,1])\"");
     story.put("Sy", "D3", Some(&first), 2);

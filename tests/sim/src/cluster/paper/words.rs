@@ -74,7 +74,8 @@ impl Tale {
         let mut text = String::new();
         for overheard in talk.requests[range].iter().filter(|overheard| is_told(overheard)) {
             let Some(what) = self.request(&overheard.request) else { continue };
-            let (from, to) = (self.cast[overheard.pair.0], self.cast[overheard.pair.1]);
+            let from = self.cast[overheard.pair.0];
+            let to = self.cast[overheard.pair.1];
             let response =
                 overheard.response.as_ref().map_or_else(|| "no response".into(), |response| self.response(response));
             text.push_str(&format!("    {:<54} {response}\n", format!("{from} to {to}: {what}")));

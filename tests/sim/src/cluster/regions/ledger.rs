@@ -47,7 +47,8 @@ pub(super) struct Past<'a> {
 
 impl<'a> Past<'a> {
     pub(super) fn new(first: Vec<&'a str>, steps: &[RegionStep]) -> Self {
-        let (mut areas, mut removed) = (vec![first], None);
+        let mut areas = vec![first];
+        let mut removed = None;
         for step in steps {
             match step {
                 RegionStep::Move(regions) => areas.push(regions.clone()),
@@ -138,7 +139,10 @@ mod tests {
 
     #[test]
     fn a_node_outside_counts_as_in_the_first_region_of_each_area_so_far() {
-        let [eu, us, ap] = ["eu", "us", "ap"].map(|region| Quorum { region, level: Level::Local });
+        let local_in = |region| Quorum { region, level: Level::Local };
+        let eu = local_in("eu");
+        let us = local_in("us");
+        let ap = local_in("ap");
         let fixed = Past::new(vec!["eu", "us"], &[]);
         assert!(fixed.overlap(eu, ap) && !fixed.overlap(eu, us) && !fixed.relies_on(ap, "us"));
         assert!(fixed.overlap(eu, Quorum { level: Level::Global, ..us }));

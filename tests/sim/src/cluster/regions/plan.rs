@@ -38,7 +38,9 @@ impl Scenario {
     pub(in crate::cluster) fn spread(&mut self, dice: &mut Dice, options: Options) {
         let sizes = dice.pick(&SIZES);
         self.regions = NAMES.into_iter().zip(sizes).flat_map(|(name, size)| std::iter::repeat_n(name, *size)).collect();
-        (self.nodes, self.stores, self.limits) = (self.regions.len(), dice.pick(&[1, 1, 1, 2]), Limits::default());
+        self.nodes = self.regions.len();
+        self.stores = dice.pick(&[1, 1, 1, 2]);
+        self.limits = Limits::default();
         self.tighten_repair();
 
         // Their checkers expect that any read shows any write.
@@ -57,7 +59,8 @@ impl Scenario {
         }
         if self.rots {
             // Only flushed rows can rot.
-            (self.scrub_period_s, self.storage.budget_bytes) = (20, 8 << 10);
+            self.scrub_period_s = 20;
+            self.storage.budget_bytes = 8 << 10;
         }
 
         let at = dice.millis((2_000, 5_000));
@@ -122,7 +125,9 @@ impl Scenario {
     /// Lets nodes join, leave and lose their disks. A region that loses one disk always has three members.
     fn change_nodes(&mut self, dice: &mut Dice, at: Duration, may_lose: bool) {
         let count_in = |region: Option<&str>| region.map_or(0, |region| self.nodes_in(region).len());
-        let [size, ending, doomed] = [Some(NAMES[0]), self.ending_region(), self.doomed_region()].map(count_in);
+        let size = count_in(Some(NAMES[0]));
+        let ending = count_in(self.ending_region());
+        let doomed = count_in(self.doomed_region());
         let has_spare = 2 * (doomed + 1) < self.nodes;
         if may_lose && has_spare && size >= 3 && dice.percent(50) {
             let node = dice.index(size);

@@ -51,7 +51,8 @@ impl Sim {
             }
         };
 
-        let (until, mut leavers) = (self.world.now + WORK, self.scenario.leavers.clone());
+        let until = self.world.now + WORK;
+        let mut leavers = self.scenario.leavers.clone();
         if self.world.dice.percent(20) {
             self.start_with_wrong_clocks(false, |sim| work(sim, 10, 40));
         }
@@ -118,7 +119,8 @@ impl Users<'_> {
 
     fn begin(&mut self, node: usize, grant: SessionGrant) {
         let dice = &mut self.sim.world.dice;
-        let (key, kind) = (dice.index(KEYS_COUNT), dice.index(10));
+        let key = dice.index(KEYS_COUNT);
+        let kind = dice.index(10);
         let level = dice.pick(&[Level::Local, Level::Local, Level::Global, Level::Each]);
         if kind == 0
             && let Some((call, item)) = self.records.repeatable.pop()
@@ -148,14 +150,16 @@ impl Users<'_> {
 
     /// Returns a write without a session, a numbered one, or a bound one.
     fn draw_write(&mut self, key: usize, level: Level, grant: SessionGrant, operation: Operation) -> DataRequest {
-        let (place, level) = (self.place(key), Some(level));
+        let place = self.place(key);
+        let level = Some(level);
         let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
         match self.sim.world.dice.index(3) {
             0 => DataRequest::Operate(operate),
             1 => DataRequest::Numbered { operate: Box::new(operate), number: 1 },
             _ => {
                 let Operate { place, operation, .. } = &operate;
-                let (spec, observed) = (&self.sim.history.spaces[0].spec, &Observed::default());
+                let spec = &self.sim.history.spaces[0].spec;
+                let observed = &Observed::default();
                 let intent = Intent { place, spec, operation, observed, w: None, quorum: None, level };
                 let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent);
                 DataRequest::Write(bound.expect("the operation is valid").request())
@@ -269,7 +273,8 @@ impl Users<'_> {
         for key in 0..KEYS_COUNT {
             let place = self.place(key);
             let Some(object) = self.sim.await_equal(&place) else { return };
-            let (ledger, past) = (&self.records.ledgers[key], self.past());
+            let ledger = &self.records.ledgers[key];
+            let past = self.past();
             let acked: Vec<usize> = ledger.acks.iter().filter(|ack| past.keeps(ack)).map(|ack| ack.item).collect();
             if let Some(fault) = ledger.fault(&object.view(Conflict::Siblings, WallTime(0)), &acked) {
                 self.sim.world.find("durability", format!("key {key} at the end: {fault}"));

@@ -105,7 +105,8 @@ impl Stage {
     /// # Errors
     /// The node's response to the last of several attempts.
     pub fn write_at(&mut self, node: usize, keyspace: KeyspaceId, key: u32, level: Level) -> Result<(), RequestError> {
-        let (place, operation) = (place(keyspace, key), Operation::AddSibling { value: Value::json(VALUE) });
+        let place = place(keyspace, key);
+        let operation = Operation::AddSibling { value: Value::json(VALUE) };
         let operate = Operate { place, operation, context: None, w: None, quorum: None, level: Some(level) };
         self.send(node, DataRequest::Operate(operate)).map(drop)
     }

@@ -48,7 +48,8 @@ pub fn run(seed: u64) -> World {
     let mut dice = Dice::new(seed);
     let mut sim = quiet_with(dice.pick(&[3, 3, 5]), 0, |scenario| {
         (scenario.workers, scenario.stores) = dice.pick(&[(1, 1), (2, 2)]);
-        (scenario.clients, scenario.skew_ms) = (OPERATOR, dice.pick(&[0, 2_000]));
+        scenario.clients = OPERATOR;
+        scenario.skew_ms = dice.pick(&[0, 2_000]);
         scenario.network = NetworkProfile {
             delay_us: (200, 8_000),
             straggler_permille: 20,
@@ -69,7 +70,9 @@ pub fn run(seed: u64) -> World {
     let calm_at = teams.sim.world.now + Duration::from_secs(25);
     while guests.iter().any(|guest| guest.known.is_none_or(|(_, since)| since < calm_at)) {
         let world = teams.world();
-        let (now, node, group) = (world.now, world.dice.index(world.nodes()), world.dice.pick(&groups));
+        let now = world.now;
+        let node = world.dice.index(world.nodes());
+        let group = world.dice.pick(&groups);
         if now > calm_at + Duration::from_secs(60) {
             world.find("progress", "a change of a group does not get through");
             break;
@@ -90,7 +93,8 @@ pub fn run(seed: u64) -> World {
 
 impl Guest {
     fn new(teams: &mut Teams, user: usize, group: GroupId) -> Self {
-        let (secret, known) = (teams.secret(), Some((false, Instant(0))));
+        let secret = teams.secret();
+        let known = Some((false, Instant(0)));
         let (change_at, idempotency_key, open, cursor) = Default::default();
         Self {
             user,
@@ -147,14 +151,16 @@ impl Guest {
 
     fn next_change(&mut self, world: &mut World) -> (usize, ClientRequest) {
         let key = IdempotencyKey { slot: world.dice.number(), stamp: Stamp::of(client_clock(world.now, 0).wall) };
-        let (change, idempotency_key) = (self.change.clone(), Some(*self.idempotency_key.get_or_insert(key)));
+        let change = self.change.clone();
+        let idempotency_key = Some(*self.idempotency_key.get_or_insert(key));
         self.known.take_if(|_| !matches!(change, GroupChange::Invite { .. }));
         let by = if matches!(change, GroupChange::Accept(_) | GroupChange::Leave) { self.user } else { ADA };
         (by, about_groups(GroupRequest::Change { group: self.group, change, idempotency_key }))
     }
 
     fn changed(&mut self, teams: &mut Teams, response: TeamResponse) {
-        let (secret, world) = (teams.secret(), teams.world());
+        let secret = teams.secret();
+        let world = teams.world();
         match response {
             Ok(_) => self.idempotency_key = None,
             Err(RequestError::IdempotencyKeyRefused { idempotency_key }) => {
@@ -163,7 +169,9 @@ impl Guest {
             }
             // The removal of another guest has ended the link.
             Err(error) if error.code() == "invitation_invalid" => {
-                (self.secret, self.change, self.idempotency_key) = (secret, invitation(secret, "editor"), None);
+                self.secret = secret;
+                self.change = invitation(secret, "editor");
+                self.idempotency_key = None;
                 self.known = Some((false, world.now));
                 return;
             }

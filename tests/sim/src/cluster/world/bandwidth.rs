@@ -66,8 +66,11 @@ impl World {
 
     /// Adds a message to its stream.
     pub(super) fn transmit(&mut self, parcel: Parcel, kind: LinkStream, copies_count: usize) {
-        let (pair, id, bytes) = ((parcel.from, parcel.to), (parcel.epoch, kind), parcel.bytes.len());
-        let (tenants, request) = (&mut self.devices.tenants, (parcel.epoch, parcel.request));
+        let pair = (parcel.from, parcel.to);
+        let id = (parcel.epoch, kind);
+        let bytes = parcel.bytes.len();
+        let tenants = &mut self.devices.tenants;
+        let request = (parcel.epoch, parcel.request);
         let tenant = if parcel.is_response { tenants.remove(&request) } else { tenants.get(&request).copied() };
         let streams = self.devices.links.entry(pair).or_default();
         match streams.iter_mut().find(|stream| stream.id == id) {
@@ -76,7 +79,8 @@ impl World {
                 stream.refill();
             }
             None => {
-                let (parcels, backlog) = ([(parcel, copies_count)].into(), LinkQueue::default());
+                let parcels = [(parcel, copies_count)].into();
+                let backlog = LinkQueue::default();
                 streams.push_back(Stream { id, parcels, sent_bytes: 0, buffered_bytes: bytes, backlog });
                 if streams.len() == 1 {
                     self.begin_burst(pair);
@@ -87,7 +91,8 @@ impl World {
 
     fn begin_burst(&mut self, pair: Pair) {
         let Some(stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::front_mut) else { return };
-        let (mut end, end_max) = (0, stream.sent_bytes + BURST_BYTES);
+        let mut end = 0;
+        let end_max = stream.sent_bytes + BURST_BYTES;
         for (parcel, _) in &stream.parcels {
             end = end_max.min(end + parcel.bytes.len());
             if end == end_max {

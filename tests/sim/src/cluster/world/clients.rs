@@ -41,7 +41,8 @@ impl World {
 
     /// Lets a node grant a session to a client, without a message.
     pub(in crate::cluster) fn grant_session(&mut self, client: usize, node: usize) -> Option<SessionGrant> {
-        let (now, principal) = (self.clock(node), self.principal(client));
+        let now = self.clock(node);
+        let principal = self.principal(client);
         let node = &mut self.hosts[node].process.as_mut()?.node;
         let now = node.on_time(now);
         node.grant_session(now, &principal).ok()
@@ -79,7 +80,8 @@ impl World {
 
     pub(super) fn deliver_letter(&mut self, letter: Letter) {
         let Letter { client, node, attempt, message } = letter;
-        let (now, principal) = (self.clock(node), self.principal(client));
+        let now = self.clock(node);
+        let principal = self.principal(client);
         let Some(process) = &mut self.hosts[node].process else {
             self.lose(client, attempt);
             return;

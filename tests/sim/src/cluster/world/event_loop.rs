@@ -46,7 +46,8 @@ impl World {
         let now = self.clock(node);
         let Some(process) = &mut self.hosts[node].process else { return };
         let now = process.node.on_time(now);
-        let (mut effects, mut time) = (Vec::new(), Duration::ZERO);
+        let mut effects = Vec::new();
+        let mut time = Duration::ZERO;
         for _ in 0..BATCH_COUNT_MAX {
             let Some(input) = process.event_loop.inputs.pop_front() else { break };
             process.open_calls.note_input(self.now, &input);
@@ -104,7 +105,8 @@ impl Process {
     /// Passes an input to the node, and reports and returns its time.
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) -> Duration {
         let worker = self.node.worker_for(&input).unwrap_or(WorkerId::FIRST);
-        let (known_count, time) = (effects.len(), input_time(&input));
+        let known_count = effects.len();
+        let time = input_time(&input);
         self.node.handle(now, input, effects);
         let time = time + effects[known_count..].iter().map(effect_time).sum();
         self.node.took(worker, time);

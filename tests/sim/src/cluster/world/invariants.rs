@@ -46,7 +46,8 @@ impl World {
     pub(in crate::cluster) fn check_rest(&mut self) {
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
-            let (bytes, is_behind) = (process.node.budget().held(), process.node.is_behind());
+            let bytes = process.node.budget().held();
+            let is_behind = process.node.is_behind();
             if bytes > 0 || is_behind {
                 self.find("zero balances at rest", format!("node {node} holds {bytes} bytes; work waits: {is_behind}"));
             }

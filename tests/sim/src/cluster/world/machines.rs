@@ -379,7 +379,8 @@ impl World {
 
         // The WAL counts by its records: a node that has run for a while recycles segments, and fills none with zeros.
         let moved_bytes = || if io_thread == IoThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
-        let (before, appended) = (moved_bytes(), batch.iter().map(appended_bytes).sum());
+        let before = moved_bytes();
+        let appended = batch.iter().map(appended_bytes).sum();
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
         let time = disk_time(io_thread, if io_thread == IoThread::Wal { appended } else { moved_bytes() - before });
         let end = if self.is_timed { self.occupy(Device::Disk(node, io_thread), time) } else { self.now };

@@ -125,7 +125,8 @@ impl World {
     }
 
     pub(super) fn plan_ending(&mut self, node: usize, ending: Ending) {
-        let (boot, step) = (self.hosts[node].boot, StorageStep::End(ending));
+        let boot = self.hosts[node].boot;
+        let step = StorageStep::End(ending);
         self.agenda.plan(self.now, Event::Storage { node, boot, cell: CellId::HOME, step });
     }
 
@@ -137,7 +138,8 @@ impl World {
             self.find("no damage", format!("node {node} ends with {ending:?}"));
         }
         let Ending::SetAside { is_refilled, damaged } = ending else { return };
-        let (disk, reserve) = (&self.hosts[node].disk, is_refilled.then_some(0));
+        let disk = &self.hosts[node].disk;
+        let reserve = is_refilled.then_some(0);
         let begun = if damaged.is_some() {
             set_aside::begin_after_damage(disk, reserve)
         } else {

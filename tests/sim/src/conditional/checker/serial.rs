@@ -43,7 +43,8 @@ pub(crate) fn first_anomaly(mut operations: Vec<AtomicOperation>) -> Option<u64>
     // The search takes its last step first, and the order of the responses is mostly right.
     operations.sort_by_key(|operation| Reverse(operation.ended.unwrap_or(u64::MAX)));
     let mut open = vec![(vec![false; operations.len()], [ExpiringState::default(); KEYS_COUNT])];
-    let (mut visited, mut reached) = (BTreeSet::new(), 0);
+    let mut visited = BTreeSet::new();
+    let mut reached = 0;
 
     while let Some((done, keys)) = open.pop() {
         let left = || operations.iter().enumerate().filter(|(at, _)| !done[*at]);

@@ -142,7 +142,8 @@ impl PurgePlay {
     }
 
     fn attempt(&mut self, node: usize, from: u64, proposal: Proposal, is_held: IsHeld) {
-        let (deadline, partition) = (self.model.now + Duration::from_secs(10), place().partition(USUAL.class));
+        let deadline = self.model.now + Duration::from_secs(10);
+        let partition = place().partition(USUAL.class);
         let request =
             ProposalRequest { from, deadline, partition, tenant: Tenant::of(1), may_only_remove: false, proposal };
         self.model.feed(node, ProposerInput::Proposed(request));

@@ -82,7 +82,8 @@ impl ActionSource {
 
     fn change(&mut self, dice: &mut Dice, key: usize, wall: WallTime) -> Change {
         let expires_at = dice.percent(20).then(|| WallTime(wall.0 + dice.between(100, 1_500)));
-        let (value, condition) = (Value { expires_at, ..self.value(key) }, self.condition(dice, key, 25));
+        let value = Value { expires_at, ..self.value(key) };
+        let condition = self.condition(dice, key, 25);
         match dice.index(if key == LOCK { 6 } else { 10 }) {
             0 | 1 => Change::Delete { condition },
             2..=4 => Change::Put { value, condition },

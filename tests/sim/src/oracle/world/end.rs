@@ -61,7 +61,8 @@ impl World {
             }
             object
         };
-        let (mut left, right) = (joined(left), joined(right));
+        let mut left = joined(left);
+        let right = joined(right);
         left.merge_into(&right);
         if left != last.object || left.encode() != bytes {
             self.find(Fault::NotCanonical, "the same deltas, merged in another order, give another object".into());

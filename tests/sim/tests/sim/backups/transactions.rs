@@ -46,7 +46,8 @@ impl Bank {
 
     /// Begins a transfer to the next account, through node 1.
     fn begin_transfer(&mut self, from: usize) -> u64 {
-        let (idempotency_key, amount) = (self.idempotency_key(), self.transfers_count.cast_signed());
+        let idempotency_key = self.idempotency_key();
+        let amount = self.transfers_count.cast_signed();
         let action =
             |at: usize, by| KeyAction { place: self.accounts[at % 3].place.clone(), kind: add(by), fence: None };
         let actions = vec![action(from, -amount), action(from + 1, amount)];
@@ -56,7 +57,8 @@ impl Bank {
 
     /// Makes a transfer from account 0 to account 1, and returns how long it took.
     fn transfer(&mut self) -> Duration {
-        let (began, attempt) = (self.stage.now(), self.begin_transfer(0));
+        let began = self.stage.now();
+        let attempt = self.begin_transfer(0);
         assert!(matches!(self.stage.finish(attempt), ClientResponse::Transacted(Ok(_))));
         self.stage.now().since(began)
     }
@@ -82,7 +84,8 @@ impl Bank {
 
     fn list(&mut self, account: usize, request: fn(ListChanges) -> BackupRequest, has_position: bool) -> ChangedKeys {
         let SavedAccount { place, positions, .. } = &self.accounts[account];
-        let (partition, after) = (place.partition(CONSISTENT.class).index, has_position.then(|| positions.clone()));
+        let partition = place.partition(CONSISTENT.class).index;
+        let after = has_position.then(|| positions.clone());
         let list = ListChanges { keyspace: place.keyspace, partition, after, r: None };
         let response = self.send(request(list));
         if let ClientResponse::ChangedKeys(page) = response { page } else { panic!("{response:?}") }
@@ -93,7 +96,8 @@ impl Bank {
         let mut present = self.list(account, BackupRequest::Changes, false).next;
         let changes = self.list(account, BackupRequest::Changes, true);
         present.retain(|at| changes.next.is_empty() || changes.next.iter().any(|next| next.node == at.node));
-        let (place, pinned) = (self.accounts[account].place.clone(), present.iter().map(|at| at.node).collect());
+        let place = self.accounts[account].place.clone();
+        let pinned = present.iter().map(|at| at.node).collect();
         self.accounts[account].positions = present;
 
         let read = if changes.next.is_empty() {
@@ -157,7 +161,8 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
             if !is_full {
                 bank.complete(2).unwrap();
             }
-            let (key, anchor) = (bank.idempotency_key(), bank.accounts[0].place.clone());
+            let key = bank.idempotency_key();
+            let anchor = bank.accounts[0].place.clone();
             let begun = bank.step(
                 0,
                 key,
@@ -165,7 +170,9 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
             );
             let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = begun else { panic!("{begun:?}") };
             let keys = [(0, -1), (1, 1)].map(|(account, by)| {
-                let (anchor, arrived, kind) = (anchor.clone(), key.stamp, add(by));
+                let anchor = anchor.clone();
+                let arrived = key.stamp;
+                let kind = add(by);
                 let prepared =
                     bank.step(account, key, TransactionStep::Prepare { anchor, attempt, arrived, kind, fence: None });
                 let StepResult::Prepared { intent, result } = prepared else { panic!("{prepared:?}") };

@@ -36,7 +36,8 @@ fn the_rows_of_deleted_keys_and_refused_writes_go_and_versions_still_grow() {
 
     stage.purge(1);
     assert_eq!(["tombstones", "gc_purged_rows", "live_rows"].map(|metric| stage.sum(metric)), [0, 6, 3]);
-    let [again, kept] = [0, 1].map(|key| stage.decide(1, core, key, INCREMENT).unwrap().unwrap());
+    let again = stage.decide(1, core, 0, INCREMENT).unwrap().unwrap();
+    let kept = stage.decide(1, core, 1, INCREMENT).unwrap().unwrap();
     assert!(again.version > deleted.version);
     assert_eq!((again.number, kept.number), (Some(1), Some(2)));
 }
@@ -91,7 +92,8 @@ fn a_holder_misses_deletes() -> bool {
 fn copies_arrive_after_the_purge() -> bool {
     let (mut stage, core) = cluster(3, CONSISTENT);
     decide_all(&mut stage, core, 0..1, &INCREMENT);
-    let (delta, horizon) = (stage.read_through(2, core, 0).unwrap().encode(), stage.gc(2).horizon);
+    let delta = stage.read_through(2, core, 0).unwrap().encode();
+    let horizon = stage.gc(2).horizon;
     let copy = ReplicaRequest::Apply { place: Stage::place(core, 0), delta, cause: ApplyCause::AntiEntropy };
     decide_all(&mut stage, core, 0..1, &DELETE);
 

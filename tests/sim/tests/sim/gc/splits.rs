@@ -142,7 +142,8 @@ fn the_status_names_the_absent_node_that_a_wiped_one_waits_for_and_the_remedy_wo
     stage.pause(4 * DAY_S);
 
     for node in [0, 1] {
-        let (report, warnings) = (stage.gc(node), stage.warnings(node));
+        let report = stage.gc(node);
+        let warnings = stage.warnings(node);
         assert!(warnings.contains("node-1 has lost data and cannot catch up without node-2"), "{warnings}");
         assert!(report.awaited.iter().any(|late| late.name == "node-2"), "{report:?}");
     }

@@ -36,14 +36,16 @@ impl Business {
 #[test]
 fn the_bytes_of_a_session_store_a_shop_and_a_chat_stay_flat_for_a_year() {
     let (mut stage, shop) = cluster(5, USUAL);
-    let (sessions, chat) = (stage.create_as("sessions", USUAL), stage.create_as("chat", USUAL));
+    let sessions = stage.create_as("sessions", USUAL);
+    let chat = stage.create_as("chat", USUAL);
     let mut business = Business { stage, sessions, shop, chat, sold: 0 };
 
     // In each month one node is away for a week. Every second one comes back with an empty disk.
     let days = MONTH * tier::count("months", [3, 3, 12]);
     let mut monthly_bytes = Vec::new();
     for day in 0..days {
-        let (month, date) = (day / MONTH, day % MONTH);
+        let month = day / MONTH;
+        let date = day % MONTH;
         let node = 1 + month as usize % 4;
         match date {
             0 if month % 2 == 0 => business.stage.act(Act::Crash(node)),

@@ -160,7 +160,8 @@ fn a_paused_node_sends_no_rows_to_a_member_that_was_removed_meanwhile() {
 fn only_a_later_read_of_the_group_makes_a_client_give_a_write_up() {
     play(&[Rule::DenialsNeedLaterReads, Rule::FailedReadsDenyNothing], |teams| {
         let (group, _) = cached_project(teams);
-        let (secret, request) = (teams.invite(ADA, group, "editor"), write(teams.place(group, "k")));
+        let secret = teams.invite(ADA, group, "editor");
+        let request = write(teams.place(group, "k"));
         expect(teams, EVE, request.clone(), "forbidden")?;
         teams.demand(EVE, 1, &change(group, Accept(secret)));
         expect(teams, EVE, request.clone(), "ok")?;
@@ -191,7 +192,8 @@ fn a_read_does_not_overtake_a_write_that_waits_for_its_group() {
 fn an_unavailable_group_delays_no_other_and_a_batch_keeps_no_rows_beyond_their_time() {
     for (age_ms, wanted) in [(0, "unavailable ok"), (9_900, "unavailable unavailable")] {
         play(&[], |teams| {
-            let (cold, (cached, request)) = (teams.project(&[(BOB, "viewer")]), cached_project(teams));
+            let cold = teams.project(&[(BOB, "viewer")]);
+            let (cached, request) = cached_project(teams);
             teams.pause_ms(age_ms);
             cut_off_node_0(teams);
             let items = [cold, cached].map(|group| BatchItem::Get(local_get(teams.place(group, "k"))));

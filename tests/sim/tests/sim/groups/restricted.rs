@@ -20,7 +20,8 @@ fn operate(place: Place, operation: Operation) -> ClientRequest {
 fn transact(teams: &mut Teams, places: &[Place], change: &Change) -> ClientRequest {
     let action =
         |place: &Place| KeyAction { place: place.clone(), kind: ActionKind::Write(change.clone()), fence: None };
-    let (actions, idempotency_key) = (places.iter().map(action).collect(), fresh_key(teams));
+    let actions = places.iter().map(action).collect();
+    let idempotency_key = fresh_key(teams);
     ClientRequest::Transaction(Box::new(Transaction { actions, idempotency_key, is_sent_once: true }))
 }
 
@@ -163,7 +164,8 @@ fn a_transaction_that_only_deletes_needs_the_right_to_delete() {
     play(&[], |teams| {
         let group = teams.project(&[(BOB, "moderator"), (EVE, "drafter")]);
         let places = ["a", "b"].map(|key| Place { keyspace: teams.stock, ..teams.place(group, key) });
-        let (put, delete) = (overwrite(TITLE), Change::Delete { condition: Condition::Always });
+        let put = overwrite(TITLE);
+        let delete = Change::Delete { condition: Condition::Always };
         for (user, change, wanted, exists) in [
             (ADA, &put, "ok", true),
             (EVE, &delete, "forbidden", true),

@@ -62,7 +62,8 @@ fn a_numbered_addition_that_is_repeated_across_a_split_counts_once() {
     stage.cut_off("us");
     stage.pause(30);
     for node in [0, 2] {
-        let (place, operation) = (Stage::place(shop, 1), Operation::CounterAdd { by: 5 });
+        let place = Stage::place(shop, 1);
+        let operation = Operation::CounterAdd { by: 5 };
         let operate = Box::new(Operate { place, operation, context: None, w: None, quorum: None, level: None });
         let attempt = stage.begin(node, DataRequest::Numbered { operate, number: 1 });
         stage.finish(attempt);
@@ -98,7 +99,8 @@ fn a_context_from_beyond_a_split_is_stale_and_not_lost() {
     let (mut stage, shop) = shop();
     stage.cut_off("us");
     stage.pause(30);
-    let (place, operation) = (Stage::place(shop, 0), Operation::Enable);
+    let place = Stage::place(shop, 0);
+    let operation = Operation::Enable;
     let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
     let Ok(ClientResponse::Written(written)) = stage.send(2, DataRequest::Operate(operate)) else { panic!("no ack") };
     let get = DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None });

@@ -134,7 +134,8 @@ fn a_region_that_returns_after_it_was_given_up_keeps_the_only_copy() {
 #[test]
 fn a_cluster_without_regions_gets_a_second_one_and_keeps_its_consistent_keys() {
     let mut stage = Stage::in_regions_with(&[("", 3), ("", 1)], |scenario| scenario.newcomers = 1);
-    let (shop, stock) = (stage.create_as("shop", USUAL), stage.create_as("stock", CONSISTENT));
+    let shop = stage.create_as("shop", USUAL);
+    let stock = stage.create_as("stock", CONSISTENT);
     let add = || Change::Add { by: 1, least: None, most: None };
     stage.write_at(0, shop, 0, Level::Local).unwrap();
     stage.decide(0, stock, 0, add()).unwrap().unwrap();

@@ -61,7 +61,8 @@ fn missing_and_swapped_stores_are_refused() {
     let disk = SimDisk::default();
     open_all(&disk, Some(3), 0).unwrap();
     let file = |cell: u8, name: &str| format!("{}/{name}", directory_name(CellId(cell)));
-    let (missing, swapped) = (disk.copy(), disk.copy());
+    let missing = disk.copy();
+    let swapped = disk.copy();
     for name in ["meta.redb", "rows.redb"] {
         missing.remove(&file(2, name)).unwrap();
         swapped.put(&file(1, name), disk.bytes(&file(2, name)));

@@ -104,7 +104,8 @@ impl Files {
             if self.rig.has_failed() || self.ledger.dropped.contains(index) {
                 continue;
             }
-            let (key, delta) = (key(*index, self.ledger.writes_count % ROWS_COUNT), self.ledger.delta(8));
+            let key = key(*index, self.ledger.writes_count % ROWS_COUNT);
+            let delta = self.ledger.delta(8);
             let lsn = self.rig.store.apply(&key, &delta, delta.encode(), &mut self.rig.out);
             self.rig.settle();
             if self.rig.store.synced() >= lsn {
@@ -229,7 +230,8 @@ fn a_split_a_removal_and_a_compaction_lose_nothing_at_any_crash_or_disk_error() 
     let step = points.len() / tier::count("fault points", [8, 40, points.len()]);
     for point in points.into_iter().step_by(step | 1) {
         for is_crash in [true, false] {
-            let (mut files, what) = (filled.crashed(0), format!("fault at {point}, crash: {is_crash}"));
+            let mut files = filled.crashed(0);
+            let what = format!("fault at {point}, crash: {is_crash}");
             if is_crash {
                 files.disk.crash_at(point)
             } else {

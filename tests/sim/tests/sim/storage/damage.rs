@@ -201,7 +201,9 @@ fn a_directory_of_another_node_or_cluster_is_refused_and_not_changed() {
 fn files_of_different_stores_are_refused() {
     let disk = SimDisk::default();
     workload(&disk, 7, 20);
-    let (no_rows, no_meta, mixed) = (disk.copy(), disk.copy(), disk.copy());
+    let no_rows = disk.copy();
+    let no_meta = disk.copy();
+    let mixed = disk.copy();
     no_rows.remove("rows.redb").unwrap();
     assert!(matches!(Rig::open(&no_rows).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb"));
     no_meta.remove("meta.redb").unwrap();
@@ -306,7 +308,8 @@ fn a_failed_store_that_comes_back_empty_or_in_an_earlier_state_does_not_go_on_as
 
     let earlier = SimDisk::default();
     Rig::open(&earlier).unwrap().settle();
-    let (mut rig, mut context) = (Rig::open(&SimDisk::default()).unwrap(), Context::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut context = Context::default();
     context.insert(Dot { actor: Actor(3), n: 1 });
     let delta = Object::of_context(context);
     rig.store.apply(&key(0), &delta, delta.encode(), &mut rig.out);

@@ -157,7 +157,8 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
 
 /// Returns a store with a large set under each key, and a small delta for each that is synced and not flushed.
 fn with_small_deltas_for_large_rows(disk: &SimDisk) -> (Rig, History) {
-    let (mut rig, mut history) = (Rig::open_within(disk, &options(), ONE_PIECE).unwrap(), History::default());
+    let mut rig = Rig::open_within(disk, &options(), ONE_PIECE).unwrap();
+    let mut history = History::default();
     for element in [Element::Text("x".repeat(200_000)), Element::Int(1)] {
         for key in (0..KEYS_COUNT).map(key) {
             let delta = history.delta(&key, Operation::SetAdd { element: element.clone() });
@@ -194,7 +195,8 @@ fn a_flush_of_heavy_objects_lets_a_drop_pass_and_brings_no_dropped_row_back() {
 #[test]
 fn a_long_drop_lets_a_flush_pass_and_continues_after_a_crash() {
     let disk = SimDisk::default();
-    let (mut rig, mut history) = (Rig::open(&disk).unwrap(), History::default());
+    let mut rig = Rig::open(&disk).unwrap();
+    let mut history = History::default();
     let delta = history.delta(&key(0), Operation::SetAdd { element: Element::Int(1) });
     let numbered = |row| RowKey::new(partition(), &Place { key: format!("row-{row:04}").into(), ..key(0).place() });
     rig.store.ingest((0..1_200).map(|row| (numbered(row), delta.encode())).collect(), &mut rig.out);

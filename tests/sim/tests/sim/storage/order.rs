@@ -42,7 +42,9 @@ struct World {
 
 #[test]
 fn in_any_order_of_completions_reads_are_current_and_only_durable_writes_are_acknowledged() {
-    let (mut walks_finished, mut failures, mut synced) = (0, 0, 0);
+    let mut walks_finished = 0;
+    let mut failures = 0;
+    let mut synced = 0;
     for seed in tier::seeds([1, 10, 60]) {
         let mut world = World::new(seed);
         for _ in 0..900 {

@@ -12,7 +12,8 @@ use shoal_storage::{
 #[test]
 fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
     for (committed, is_repeated) in [(key(1), false), (key(0), true)] {
-        let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        let mut history = History::default();
         rig.settle();
         assert!(matches!(rig.store.visible(&key(0), &mut rig.out), Visible::Loading));
         let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
@@ -44,7 +45,8 @@ fn a_new_lww_keyspace_removes_only_its_own_objects_from_the_cache() {
 
 #[test]
 fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
     for _ in 0..2 {
         let object = history.delta(&key(0), Operation::AddSibling { value: text(1) }).encode();
         let rows = (0..2_000).map(|number| (named(format!("{number:04}")), object.clone()));
@@ -67,7 +69,8 @@ fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
 
 #[test]
 fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
     rig.settle();
     // A watch that waits would not read an empty feed.
     let request = NewWatch {

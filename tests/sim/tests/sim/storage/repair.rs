@@ -72,18 +72,22 @@ fn ingest(rig: &mut Rig, rows: BTreeMap<RowKey, Object>) -> IngestId {
 
 #[test]
 fn a_page_of_keys_names_a_key_that_an_unsynced_delta_has_moved_and_waits_for_its_sync() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
     for _ in 0..2 {
         rig.settle();
         let delta = history.delta(&key(0), Operation::Enable);
         history.apply(&mut rig, key(0), delta);
     }
     let unsynced = std::mem::take(&mut rig.out);
-    let [known, forged] = [0, 1 << 60].map(Lsn).map(|after| {
-        let (partition, content) = (partition(), FeedContent::Keys { keyspace: key(0).place().keyspace });
+    let mut feed_after = |after| {
+        let partition = partition();
+        let content = FeedContent::Keys { keyspace: key(0).place().keyspace };
         rig.store
             .feed(FeedRequest { id: FeedId(0), partition, after, rows_max: 9, bytes_max: 999, content }, &mut rig.out)
-    });
+    };
+    let known = feed_after(Lsn(0));
+    let forged = feed_after(Lsn(1 << 60));
     rig.settle();
     assert!(!rig.events.iter().any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { .. }))));
 
@@ -95,7 +99,8 @@ fn a_page_of_keys_names_a_key_that_an_unsynced_delta_has_moved_and_waits_for_its
 
 #[test]
 fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
-    let (mut pages, mut ingested) = (0, 0);
+    let mut pages = 0;
+    let mut ingested = 0;
     for seed in tier::seeds([2, 10, 40]) {
         let mut rig = Rig::open(&SimDisk::default()).unwrap();
         let mut history = History::default();

@@ -61,7 +61,8 @@ fn files_are_set_aside_only_with_room_for_a_second_copy_and_never_over_earlier_o
 
 #[test]
 fn an_export_joins_the_rows_with_the_write_ahead_log() {
-    let (disk, mut history) = (SimDisk::default(), History::default());
+    let disk = SimDisk::default();
+    let mut history = History::default();
     let mut rig = Rig::open(&disk).unwrap();
     for numbers in [[0, 1], [1, 2]] {
         rig.store.flush_all(&mut rig.out);
@@ -91,7 +92,8 @@ fn an_export_joins_the_rows_with_the_write_ahead_log() {
 
 #[test]
 fn a_marker_has_all_pages_checked_until_the_file_is_sound() {
-    let (disk, mut history) = (SimDisk::default(), History::default());
+    let disk = SimDisk::default();
+    let mut history = History::default();
     let mut rig = Rig::open(&disk).unwrap();
     let delta = history.delta(&key(0), Operation::Enable);
     history.apply(&mut rig, key(0), delta);
@@ -100,7 +102,8 @@ fn a_marker_has_all_pages_checked_until_the_file_is_sound() {
     rig.settle();
     drop(rig);
 
-    let (sound, marker) = (disk.bytes("rows.redb"), damage::marker("rows.redb"));
+    let sound = disk.bytes("rows.redb");
+    let marker = damage::marker("rows.redb");
     for at in (0..sound.len()).filter(|at| sound[*at..].starts_with(b"key-00")) {
         disk.flip("rows.redb", at, 0);
     }

@@ -53,7 +53,8 @@ fn a_replay_keeps_nothing_of_deltas_that_their_row_covers() {
 
 #[test]
 fn a_store_that_has_used_up_its_last_space_can_be_opened_and_written_again() {
-    let (disk, options) = (SimDisk::default(), OpenOptions { reserve_bytes: 32 << 20, ..options() });
+    let disk = SimDisk::default();
+    let options = OpenOptions { reserve_bytes: 32 << 20, ..options() };
     let fill_disk = || disk.set_space(Space::Reserve(disk.files().iter().map(|(_, bytes)| *bytes as u64).sum()));
     let (mut wal, ..) = Engine::open(&disk, &options).unwrap().0.into_io_threads();
     fill_disk();

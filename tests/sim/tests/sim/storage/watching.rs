@@ -42,7 +42,8 @@ impl Watcher {
                 self.seen.insert(key, object);
                 told += 1;
             }
-            (self.after, self.waiting) = (through, None);
+            self.after = through;
+            self.waiting = None;
         }
         if self.waiting.is_none() {
             self.waiting = Some(rig.store.watch(request(&self.place, self.after), &mut rig.out));
@@ -72,7 +73,8 @@ fn a_watcher_receives_the_last_state_of_every_key() {
         let mut rig = Rig::open(&SimDisk::default()).unwrap();
         let mut history = History::default();
         let mut random = random(seed);
-        let (room, one) = (key(1).place(), key(3).place());
+        let room = key(1).place();
+        let one = key(3).place();
         let mut watchers = [Watcher::new(Place { key: Bytes::new(), ..room }), Watcher::new(one)];
 
         for _ in 0..200 {
@@ -145,9 +147,11 @@ fn a_watch_is_not_woken_by_changes_to_other_keys() {
 
 #[test]
 fn rows_that_wait_to_be_ingested_hold_back_only_their_own_watches() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
     rig.settle();
-    let [mut own, mut other] = [Place { key: Bytes::new(), ..key(1).place() }, key(3).place()].map(Watcher::new);
+    let mut own = Watcher::new(Place { key: Bytes::new(), ..key(1).place() });
+    let mut other = Watcher::new(key(3).place());
     let add = || Operation::SetAdd { element: Element::Int(1) };
     rig.store.ingest(vec![(key(1), history.delta(&key(1), add()).encode())], &mut rig.out);
     let waiting: Vec<_> = rig.out.extract_if(.., |effect| matches!(effect, StoreEffect::Rows(_))).collect();

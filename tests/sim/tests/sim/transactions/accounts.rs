@@ -114,7 +114,8 @@ impl Accounts {
     }
 
     pub(super) fn prepare(&mut self, attempt: ScriptedAttempt, key: &'static str, kind: ActionKind) -> PreparedKey {
-        let (anchor, arrived) = (self.place(A), attempt.idempotency_key.stamp);
+        let anchor = self.place(A);
+        let arrived = attempt.idempotency_key.stamp;
         match self.step(
             attempt,
             key,

@@ -22,7 +22,8 @@ fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
 
 #[test]
 fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
-    let (mut rivalries, mut later_rounds) = (0, 0);
+    let mut rivalries = 0;
+    let mut later_rounds = 0;
     for seed in tier::seeds([4, 50, 300]) {
         let mut world = World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
         world.add_faults(12);

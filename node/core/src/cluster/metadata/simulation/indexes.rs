@@ -46,7 +46,8 @@ impl World {
 #[test]
 fn of_concurrent_indexes_with_one_name_exactly_the_acknowledged_one_stays() {
     for seed in 0..10 {
-        let (mut world, commands) = (World::with_keyspace(seed), [("i", "a"), ("i", "b"), ("i", "c")]);
+        let mut world = World::with_keyspace(seed);
+        let commands = [("i", "a"), ("i", "b"), ("i", "c")];
         let acked = world.define(&commands).into_iter().zip(commands).filter(|(verdict, _)| verdict.is_ok());
         let acked: Vec<_> = acked.map(|(_, (_, path))| path).collect();
         assert_eq!(acked.len(), 1, "seed {seed}");

@@ -84,7 +84,9 @@ fn the_last_policy_wins_whichever_node_got_it() {
         let mut world = formed_world(seed, 5);
         world.link(0, 4, false);
         // At the same revision, the first text would win.
-        let [first, last] = ["z", "a"].map(|name| format!(r#"{{"anonymous":["read:{name}"]}}"#));
+        let policy_for = |name: &str| format!(r#"{{"anonymous":["read:{name}"]}}"#);
+        let first = policy_for("z");
+        let last = policy_for("a");
         assert_eq!(world.intend(0, IntentCommand::SetPolicy(first)), Ok(()));
         assert_eq!(world.intend(4, IntentCommand::SetPolicy(last.clone())), Ok(()));
         world.run_for(SETTLE);

@@ -35,7 +35,8 @@ fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
         (r#"{"where":{"n":4999}}"#, 4_999, 1, 50_000, 50),
     ] {
         assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), Vec::from_iter(first..first + count));
-        let (bytes, rounds) = (cluster.remote_bytes, cluster.rounds_count);
+        let bytes = cluster.remote_bytes;
+        let rounds = cluster.rounds_count;
         assert!(cluster.requests_count <= 2 * rounds, "{json}: {} requests", cluster.requests_count);
         assert!(bytes <= bytes_max && rounds <= rounds_max, "{json}: {bytes} bytes, {rounds} round trips");
     }
@@ -108,7 +109,8 @@ fn only_the_rows_of_ranges_that_differ_move_between_nodes() {
         cluster.missed = missed.iter().map(|&(node, key): &(u64, &'static str)| (node, key.into())).collect();
         for reverse in [false, true] {
             let mut query = find(r#"{"where":{"n":{"ne":7}},"sum":"n"}"#);
-            (query.scan.limit, query.scan.reverse) = (10_000, reverse);
+            query.scan.limit = 10_000;
+            query.scan.reverse = reverse;
             let page = cluster.page(&query).unwrap();
             assert_eq!((page.count, page.examined, page.aggregates[0].as_str()), (3_999, 4_000, "7997993"));
             assert!(cluster.remote_bytes <= bytes_max, "{} bytes", cluster.remote_bytes);

@@ -39,7 +39,9 @@ fn a_row_that_a_majority_has_voted_for_needs_no_read_and_shows_no_stored_result(
 
 #[test]
 fn a_later_promise_a_lease_a_due_expiry_and_an_intent_each_need_a_read() {
-    let (attempt, arrived, version) = (AttemptId(1), Stamp(1), Version(1));
+    let attempt = AttemptId(1);
+    let arrived = Stamp(1);
+    let version = Version(1);
     let name = IntentName { anchor: place(), idempotency_key: WRITE, attempt, arrived, version };
     let intent = Some(Box::new(WriteIntent { name, write: None }));
     for row in [
@@ -54,7 +56,8 @@ fn a_later_promise_a_lease_a_due_expiry_and_an_intent_each_need_a_read() {
 
 #[test]
 fn without_its_rule_a_scan_shows_the_state_of_a_minority() {
-    let (old, new) = (row_with(|_| ()), row_with(|state| state.ballot.0 += 1));
+    let old = row_with(|_| ());
+    let new = row_with(|state| state.ballot.0 += 1);
     assert_eq!(unread([&old, &new]), None);
 
     Rule::break_only(Some(Rule::ScansNeedVotes));

@@ -60,7 +60,8 @@ fn a_pause_of_any_keyspace_holds_the_first_step_back_until_it_ends() {
 
 #[test]
 fn a_key_of_a_dropped_keyspace_counts_as_resolved() {
-    let (mut script, id) = (ScriptedProposers::writing(), at("b").keyspace);
+    let mut script = ScriptedProposers::writing();
+    let id = at("b").keyspace;
     script.prepare(prepared());
     script.scene.keyspaces.remove(&id);
     script.scene.dropped.insert(id, id);

@@ -85,7 +85,8 @@ impl RowsFiles {
     pub(in crate::engine) fn space(&self) -> Result<RowsSpace, StoreFailure> {
         let mut space = RowsSpace::default();
         for file in &self.files {
-            let (usage, file_bytes) = (file.writer.usage(), self.directory.allocated_bytes(&file.name())?);
+            let usage = file.writer.usage();
+            let file_bytes = self.directory.allocated_bytes(&file.name())?;
             space.files_bytes += file_bytes;
             // redb may have given the end of the file back.
             space.freed_bytes += gone_bytes(usage).min(file_bytes.saturating_sub(usage.bytes));
@@ -111,9 +112,11 @@ impl RowsFiles {
         if self.copied().is_some() || self.compactor.backoff_count > 0 {
             return Ok(None);
         }
-        let (options, mut due) = (self.directory.options(), Vec::new());
+        let options = self.directory.options();
+        let mut due = Vec::new();
         for (index, file) in self.files.iter().enumerate() {
-            let (usage, run) = (file.writer.usage(), file.writer.run.clone());
+            let usage = file.writer.usage();
+            let run = file.writer.run.clone();
             let file_bytes = self.directory.allocated_bytes(&file.name())?;
             // A file that is mostly free space needs no split.
             let is_large = file_bytes.min(2 * usage.bytes) > options.file_bytes_max;
@@ -173,9 +176,11 @@ impl RowsFiles {
     /// Replaces a file by its complete copies.
     fn replace(&mut self, index: usize) -> Result<(), StoreFailure> {
         let copies = self.files[index].writer.copies.take();
-        let (is_split, cache_bytes) = (copies.len() > 1, self.cache_share(index, copies.len()));
+        let is_split = copies.len() > 1;
+        let cache_bytes = self.cache_share(index, copies.len());
         let old = &self.files[index];
-        let (first, mut new) = (if is_split { self.next_number } else { old.number }, Vec::new());
+        let first = if is_split { self.next_number } else { old.number };
+        let mut new = Vec::new();
         for ((name, copy), number) in COPY_FILES.into_iter().zip(copies).zip(first..) {
             let run = copy.run.clone();
             let file_bytes = self.directory.allocated_bytes(name)?;
@@ -228,7 +233,8 @@ impl RowsFiles {
                 continue;
             }
             self.change(empty, |writer| writer.change_rows(|_, tables| feed::reset_all(tables)))?;
-            let (name, number) = (self.files[empty].name(), self.files[empty].number);
+            let name = self.files[empty].name();
+            let number = self.files[empty].number;
             self.in_file(empty, |from| self.in_file(heir, |writer| writer.absorb(from, number)))?;
             let _closed_last = self.take_absorbed();
             self.show()?;
@@ -251,7 +257,8 @@ impl RowsFile {
 
     /// Returns the partition before which the rows divide most evenly, if each part then has `bytes_min`.
     fn middle(&self, bytes_min: u64) -> Result<Option<u64>, StoreFailure> {
-        let (mut bounds, mut sum) = (Vec::new(), 0);
+        let mut bounds = Vec::new();
+        let mut sum = 0;
         row_counts::read(&self.writer.reader().snapshot().row_counts, &[], |partition, _, counts| {
             // Hints stay together, because one scan reads all of them.
             bounds.push((ordinal(&encode_partition(partition)).min(ordinal(&[HINT])), sum));

@@ -25,7 +25,8 @@ impl RowsFiles {
         store_id: u64,
         list: FileList,
     ) -> Result<Self, OpenError> {
-        let (directory, doubts) = (DiskDirectory { disk: disk.clone(), options: *options, store_id }, disk.doubts());
+        let directory = DiskDirectory { disk: disk.clone(), options: *options, store_id };
+        let doubts = disk.doubts();
         // Damage that was not traced to a file can be in any.
         let is_traced = list.files.iter().any(|file| doubts.of(&file_name(file.number)) > Some(Doubt::Nothing));
         let least = if options.doubt == Doubt::Pages && !is_traced { Doubt::Pages } else { Doubt::Nothing };
@@ -34,8 +35,8 @@ impl RowsFiles {
             COPY_FILES.iter().try_for_each(|name| directory.remove(name))?;
         }
 
-        let (mut files, cache_bytes) =
-            (Vec::new(), directory.files_cache_bytes() / list.files.len().next_power_of_two());
+        let mut files = Vec::new();
+        let cache_bytes = directory.files_cache_bytes() / list.files.len().next_power_of_two();
         for ListedFile { number, run, commits } in list.files {
             let name = file_name(number);
             if !exists(disk, &name)? {
@@ -57,7 +58,8 @@ impl RowsFiles {
         }
 
         let (listed_at, lap, compactor) = Default::default();
-        let (reader, directory) = (FilesReader::new(options.place.cell, doubts), Box::new(directory));
+        let reader = FilesReader::new(options.place.cell, doubts);
+        let directory = Box::new(directory);
         let mut rows =
             Self { files, next_number: list.next_number, reader, directory, meta, listed_at, lap, compactor };
         rows.take_absorbed();
@@ -136,7 +138,8 @@ impl RowsFiles {
     /// read waits for a later call.
     pub(super) fn balance_caches(&mut self) -> Result<(), StoreFailure> {
         for index in 0..self.files.len() {
-            let (file, share) = (&self.files[index], self.cache_share(index, 1));
+            let file = &self.files[index];
+            let share = self.cache_share(index, 1);
             if (share - share / 4..=share).contains(&file.cache_bytes) || file.writer.is_copied() {
                 continue;
             }
@@ -146,7 +149,9 @@ impl RowsFiles {
                 continue;
             }
 
-            let (at, number, run) = (self.at(), file.number, file.writer.run.clone());
+            let at = self.at();
+            let number = file.number;
+            let run = file.writer.run.clone();
             shown.hide();
             self.files.remove(index).writer.close()?;
             self.files.insert(index, self.directory.open(number, run, share, Doubt::Nothing).map_err(as_failure)?);

@@ -29,7 +29,8 @@ impl RowsFiles {
         work: &Sweep,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<Swept, StoreFailure> {
-        let (mut swept, mut row_stats) = (Swept::default(), RowStats::default());
+        let mut swept = Swept::default();
+        let mut row_stats = RowStats::default();
         let is_continued = self.lap.next > 0;
         for index in 0..self.files.len() {
             let end = self.files[index].writer.run.end;

@@ -126,7 +126,8 @@ impl IndexChunk {
         let stray = Search::ascending(SealedKind::Index, &prefix).run(&tables.indexes, |key, _| {
             let goes_on = key.starts_with(&prefix) && !self.is_full();
             if goes_on {
-                (self.count, self.weight) = (self.count + 1, self.weight + key.len());
+                self.count = self.count + 1;
+                self.weight = self.weight + key.len();
                 key.clone_into(&mut last);
             }
             Ok(goes_on)
@@ -149,8 +150,10 @@ impl IndexChunk {
         let mut header = header.unwrap_or_else(|| SectionHeader::new(spec, Some(first.clone().into())));
         let Some(from) = header.next.take() else { return Ok(()) };
 
-        let (specs, mut changes) = (IndexSpecs::from([(section.index, spec.clone())]), EntryChanges::default());
-        let (span, mut ahead) = (KeySpan { from, to: successor(first).map(Bytes::from) }, tables.ahead.clone());
+        let specs = IndexSpecs::from([(section.index, spec.clone())]);
+        let mut changes = EntryChanges::default();
+        let span = KeySpan { from, to: successor(first).map(Bytes::from) };
+        let mut ahead = tables.ahead.clone();
         let stray = rows_within(&tables.rows, section.partition, &span, |key, value| {
             if self.is_full() {
                 header.next = Some(Bytes::copy_from_slice(key.position()));

@@ -42,7 +42,8 @@ impl Snapshot {
             return Ok(Err(stray.map_or(LookupError::Unbuilt, LookupError::Stray)));
         }
         if self.quarantines.contains_key(&extent.partition) {
-            let (start, end) = (extent.prefix(), successor(extent.prefix()));
+            let start = extent.prefix();
+            let end = successor(extent.prefix());
             if self.quarantine_between(Included(&start[..]), end.as_deref().map_or(Unbounded, Excluded)).is_some() {
                 return Ok(Err(LookupError::Quarantined));
             }
@@ -79,7 +80,9 @@ impl Snapshot {
 
     /// Returns the header of a section, and the gap behind it.
     fn search_header(&self, section: Section) -> Result<(Option<SectionHeader>, EntryGap), StoreFailure> {
-        let (prefix, mut header, mut gap) = (section.prefix(), None, EntryGap::default());
+        let prefix = section.prefix();
+        let mut header = None;
+        let mut gap = EntryGap::default();
         let stray = Search::ascending(SealedKind::Index, &prefix).run(&self.indexes, |key, sealed| {
             let is_header = key == prefix.as_slice();
             if is_header {
@@ -99,7 +102,9 @@ impl Snapshot {
         page: &mut FirstEntries,
         gap: &mut EntryGap,
     ) -> Result<Option<Vec<u8>>, StoreFailure> {
-        let (from, to, reverse) = (&range.from[..], &range.to[..], page.reverse);
+        let from = &range.from[..];
+        let to = &range.to[..];
+        let reverse = page.reverse;
         let start = if reverse { Excluded(to) } else { Included(from) };
         Search { kind: SealedKind::Index, start, reverse }.run(&self.indexes, |entry, _| {
             if entry >= to {
@@ -153,7 +158,8 @@ impl<'a> IndexScrub<'a> {
     }
 
     fn search(&mut self) -> Result<(), StoreFailure> {
-        let (mut expected, mut ahead) = (std::mem::take(&mut self.expected), self.snapshot.read_ahead());
+        let mut expected = std::mem::take(&mut self.expected);
+        let mut ahead = self.snapshot.read_ahead();
         expected.sort_unstable();
         for (at, entry) in expected.iter().enumerate() {
             ahead.entries(&expected[at..]);

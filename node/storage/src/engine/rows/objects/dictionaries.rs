@@ -93,7 +93,8 @@ impl Dictionary {
     fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
         let (generation, rest) = unseal(SealedKind::Dictionary, key, sealed)?.split_first_chunk()?;
         let (ratio, bytes) = rest.split_first_chunk()?;
-        let [generation, ratio] = [*generation, *ratio].map(u32::from_be_bytes);
+        let generation = u32::from_be_bytes(*generation);
+        let ratio = u32::from_be_bytes(*ratio);
         Some(Self { name: DictionaryName::decode(key)?, generation, ratio, bytes: bytes.to_vec() })
     }
 }
@@ -105,7 +106,8 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         for (first, last) in dropped.ranges() {
             for copy in COPIES {
-                let (start, mut end) = (prefix(copy, first), prefix(copy, last));
+                let start = prefix(copy, first);
+                let mut end = prefix(copy, last);
                 end.extend(u32::MAX.to_be_bytes());
                 for pair in snapshot.objects.dictionaries.range::<&[u8]>(&start[..]..=&end[..]).map_err(failed)? {
                     let name = DictionaryName::decode(pair.map_err(failed)?.0.value());
@@ -141,7 +143,8 @@ impl RowsWriter {
         self.codec.writing().checked.clone_from(&key);
 
         let Some(name) = DictionaryName::decode(&key) else { return Ok(()) };
-        let (first, second) = (name.read_copy(table, 0)?, name.read_copy(table, 1)?);
+        let first = name.read_copy(table, 0)?;
+        let second = name.read_copy(table, 1)?;
         if first.is_some() && second.is_some() {
             return Ok(());
         }

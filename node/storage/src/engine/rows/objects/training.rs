@@ -138,7 +138,8 @@ impl Samples {
     fn train(self, keyspace: KeyspaceId, current: Option<&Dictionary>) -> Option<Dictionary> {
         let samples: Vec<_> = self.objects.into_values().collect();
         let (training, held_out) = samples.split_at(samples.len() / 2);
-        let (joined, sizes): (_, Vec<_>) = (training.concat(), training.iter().map(Vec::len).collect());
+        let joined = training.concat();
+        let sizes: Vec<_> = training.iter().map(Vec::len).collect();
         // This shows much sooner than training that the samples have nothing in common.
         frame(&joined, None)?;
 
@@ -148,12 +149,15 @@ impl Samples {
         let id = u32::try_from(xxh3_64(&bytes) >> 32).ok()?.max(1);
         bytes.get_mut(4..8)?.copy_from_slice(&id.to_le_bytes());
 
-        let [before, after] = [current.map(|current| &current.bytes[..]), Some(&bytes[..])].map(|dictionary| {
+        let ratio_with = |dictionary: Option<&[u8]>| {
             let encoder = dictionary.and_then(encoder);
             let packed = |object: &Vec<u8>| frame(object, encoder.as_ref()).map_or(object.len(), |frame| frame.len());
             ratio(held_out.iter().map(packed).sum(), held_out.iter().map(Vec::len).sum())
-        });
-        let (name, generation) = (DictionaryName { keyspace, id }, current.map_or(0, |current| current.generation + 1));
+        };
+        let before = ratio_with(current.map(|current| &current.bytes[..]));
+        let after = ratio_with(Some(&bytes[..]));
+        let name = DictionaryName { keyspace, id };
+        let generation = current.map_or(0, |current| current.generation + 1);
         (after < before - before / 10).then_some(Dictionary { name, generation, ratio: after, bytes })
     }
 }

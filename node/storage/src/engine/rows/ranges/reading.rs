@@ -104,7 +104,8 @@ impl Snapshot {
         mut each: impl FnMut(RangeRow<'_>) -> Result<(), StoreFailure>,
     ) -> Result<CheckedRange, StoreFailure> {
         let (stored, stray_range) = Level::lowest(partition).find(&self.ranges, position)?;
-        let (mut found, mut is_unreadable) = (Totals::default(), false);
+        let mut found = Totals::default();
+        let mut is_unreadable = false;
         let stray_row = rows_within(&self.rows, partition, &stored.span, |key, value| {
             let row = RangeRow::read(&self.objects, key, value)?;
             found = found.plus(row.totals);

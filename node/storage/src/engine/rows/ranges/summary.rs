@@ -94,8 +94,8 @@ impl Summary {
 
     pub(super) fn encode(&self, key: &[u8]) -> Vec<u8> {
         let Totals { sum, rows, bytes, deleted_bytes, damaged } = self.totals;
-        let (counts, root) =
-            ([rows, bytes, deleted_bytes, damaged].map(u64::to_be_bytes), self.root.map(u128::to_be_bytes));
+        let counts = [rows, bytes, deleted_bytes, damaged].map(u64::to_be_bytes);
+        let root = self.root.map(u128::to_be_bytes);
         let body: [&[u8]; 4] =
             [&[self.rank], &sum.to_be_bytes(), counts.as_flattened(), root.as_slice().as_flattened()];
         seal(SealedKind::Range, key, &body)
@@ -120,7 +120,8 @@ impl Fanout {
     pub(crate) fn ranked(self, digest_key: &DigestKey, key: &RowKey, totals: Totals) -> Summary {
         // With another key than that of the digests, neither hash tells anything about the other.
         let hash = blake3::keyed_hash(&digest_key.0.map(|byte| !byte), key.position());
-        let [lowest, higher] = [0, 1].map(|index| u64::from_be_bytes(hash.as_bytes().as_chunks().0[index]));
+        let lowest = u64::from_be_bytes(hash.as_bytes().as_chunks().0[0]);
+        let higher = u64::from_be_bytes(hash.as_bytes().as_chunks().0[1]);
         let is_bound = lowest.leading_zeros() >= self.rows_bits || lowest / (u64::MAX / RANGE_BYTES) < totals.bytes;
         let rank = u8::try_from(1 + higher.leading_zeros() / self.children_bits).unwrap_or(u8::MAX);
         Summary { totals, root: None, rank: if is_bound { rank.min(ROOT_LEVEL - 1) } else { 0 } }

@@ -58,7 +58,8 @@ impl RowTables<'_> {
     /// Removes the strays around the first `count` rows of `from..to`, so that redb can search and change these.
     pub(crate) fn remove_strays(&mut self, from: &[u8], to: Option<&[u8]>, count: usize) -> Result<(), StoreFailure> {
         self.without_strays(SealedKind::Row, |tables| {
-            let (mut left, mut ahead) = (0..count, tables.ahead.clone());
+            let mut left = 0..count;
+            let mut ahead = tables.ahead.clone();
             let goes_on = |key: &[u8], _: &[u8]| {
                 let rest = RowsLeft { count: left.len(), ..RowsLeft::of_bytes(usize::MAX) };
                 ahead.rows(key, to.map_or(Unbounded, Excluded), RowsLeft { with_pieces: false, ..rest });
@@ -160,7 +161,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         if needs_rows || self.fanout.is_overfull(summary.totals, 1) {
             let parts = self.split(&range.span, summary.totals, changes)?;
             parts.iter().try_for_each(|(from, part)| self.put(from, part))?;
-            (summary, last) = (parts[0].1, parts[parts.len() - 1].1);
+            summary = parts[0].1;
+            last = parts[parts.len() - 1].1;
         } else {
             self.put(from, &summary)?;
         }
@@ -178,7 +180,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         expected: Totals,
         changes: &[TreeChange],
     ) -> Result<Vec<(Bytes, Summary)>, StoreFailure> {
-        let (fanout, partition) = (self.fanout, self.level.partition);
+        let fanout = self.fanout;
+        let partition = self.level.partition;
         let was_unreadable = changes.iter().any(|change| change.before == Totals::UNREADABLE);
         let is_thorough = changes.is_empty() || was_unreadable || expected.damaged > 0;
         let check = RowsCheck { fanout, partition, span, changes, is_thorough };
@@ -260,7 +263,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
     /// Computes the range at a position again from its children, together with the neighbors from which no rank separates it.
     /// Returns the span of all these.
     fn regroup(&mut self, position: &[u8]) -> Result<KeySpan, StoreFailure> {
-        let (level, mut span) = (self.level, self.find(position)?.span);
+        let level = self.level;
+        let mut span = self.find(position)?.span;
         let mut old = BTreeSet::from([span.from.clone()]);
         if let Some(to) = span.to.clone() {
             let next = self.find(&to)?;
@@ -292,10 +296,11 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
 
     /// Returns the range that ends at a bound.
     fn find_before(&mut self, bound: &[u8]) -> Result<StoredRange, StoreFailure> {
-        let (level, key) = (self.level, self.level.key(bound));
+        let level = self.level;
+        let key = self.level.key(bound);
         let from = self.tables.without_strays(SealedKind::Range, |tables| {
-            let (search, mut from) =
-                (Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: true }, None);
+            let search = Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: true };
+            let mut from = None;
             let stray = search.run(&tables.ranges, |key, _| {
                 from = level.position(key);
                 Ok(false)
@@ -343,7 +348,8 @@ struct RowsCheck<'a> {
 
 impl RowsCheck<'_> {
     fn run(&self, tables: &RowTables<'_>) -> Result<Searched<FoundRows>, StoreFailure> {
-        let (mut found, mut read) = (FoundRows::default(), Totals::default());
+        let mut found = FoundRows::default();
+        let mut read = Totals::default();
         let stray = rows_within(&tables.rows, self.partition, self.span, |key, value| {
             let position = Bytes::copy_from_slice(key.position());
             let earlier = &self.changes[..self.changes.partition_point(|change| change.key <= key)];

@@ -58,7 +58,8 @@ impl World {
     fn write_until(&mut self, day: u16, rows: impl IntoIterator<Item = usize>, operation: &Operation) {
         let mut frozen = Memtable::default();
         for key in rows.into_iter().map(numbered) {
-            let (actor, lsn) = (Actor::incarnation(1).until(Day(day)), self.next_lsn());
+            let actor = Actor::incarnation(1).until(Day(day));
+            let lsn = self.next_lsn();
             let mint = Mint { dot: Dot { actor, n: lsn.0 }, prev: 0, hlc: Hlc(lsn.0), total: None };
             let object = self.model.entry(key.clone()).or_default();
             let delta = bind(operation, &mint, object).unwrap();
@@ -72,7 +73,8 @@ impl World {
 
     /// Runs a whole pass. Returns the numbers of removed and of rewritten rows.
     fn pass(&mut self, horizon: u16) -> (usize, usize) {
-        let (mut next, mut counts) = (Some(Vec::new()), (0, 0));
+        let mut next = Some(Vec::new());
+        let mut counts = (0, 0);
         while let Some(from) = next {
             let pass = Some(Pass { horizon: Day(horizon), partitions: Arc::new([partition(0)].into()), from });
             let (dropped, lww, free_space) = Default::default();
@@ -130,7 +132,8 @@ fn with_due_rows() -> World {
 #[test]
 fn a_pass_the_feed_and_a_step_of_a_drop_read_a_small_part_of_the_rows() {
     const ROWS_BYTES: usize = 2_000_000;
-    let (mut world, file) = (World::new(), CountingFile::default());
+    let mut world = World::new();
+    let file = CountingFile::default();
     file.cold(&mut world, |world| {
         world.write_until(3, 0..2_000, &put(1_000));
         assert_eq!(world.pairs(EXPIRIES), [], "a row that was written once is never due");
@@ -194,7 +197,8 @@ fn the_feed_is_limited_by_the_bytes_of_its_partition() {
             world.write_until(3, 0..20, &put(value_bytes));
         }
 
-        let (limit, kept_count) = (limit(world.verified().rows_bytes), world.pairs(FEED).len() as u64);
+        let limit = limit(world.verified().rows_bytes);
+        let kept_count = world.pairs(FEED).len() as u64;
         assert_eq!(kept_count, limit / (world.feed_bytes() as u64 / kept_count));
         let is_complete = |count| world.named(world.lsn - count, changed_keys()).is_some();
         assert_eq!([kept_count, kept_count + 1].map(is_complete), [true, false]);
@@ -226,7 +230,8 @@ fn an_entry_that_damage_has_moved_to_another_partition_stays_a_gap_after_its_rem
 
 #[test]
 fn a_lookup_reads_a_few_pages_of_a_large_index() {
-    let (mut rig, file) = (indexes::IndexedStore::new(1), CountingFile::default());
+    let mut rig = indexes::IndexedStore::new(1);
+    let file = CountingFile::default();
     file.cold(&mut rig.world, |_| ());
     for number in 0..3_000 {
         rig.put(&format!("c/{number}"), number);
@@ -242,7 +247,8 @@ fn a_busy_keyspace_restarts_the_watch_of_another_one_only_if_that_has_lost_a_cha
     let mut world = World::new();
     world.writer.bounds = Bounds { feed_bytes_min: 64, ..Bounds::default() };
     world.step(Step::Flush(vec![(0, 1)]));
-    let (quiet, changed) = (FeedContent::Watched { scope: row_key(0).as_bytes().to_vec() }, world.lsn);
+    let quiet = FeedContent::Watched { scope: row_key(0).as_bytes().to_vec() };
+    let changed = world.lsn;
     world.lsn += 1;
     world.write_until(3, 0..20, &put(1));
 

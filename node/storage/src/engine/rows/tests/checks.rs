@@ -120,7 +120,8 @@ impl World {
             assert!(page.rows.iter().all(|row| after < row.lsn && row.lsn <= page.through));
             assert!(page.finished || after < page.through);
             found.extend(page.rows.into_iter().filter(|row| row.lsn > page.floor));
-            (after, floor) = (page.through, floor.max(page.floor));
+            after = page.through;
+            floor = floor.max(page.floor);
             if page.finished {
                 break;
             }

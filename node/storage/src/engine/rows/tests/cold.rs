@@ -29,7 +29,8 @@ impl StorageBackend for ColdDisk {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         WAITS.with_borrow_mut(|waits| {
             if waits.cached.insert(offset) {
-                (waits.pages, waits.time) = (waits.pages + 1, waits.time + 1);
+                waits.pages = waits.pages + 1;
+                waits.time = waits.time + 1;
                 if waits.reads_ahead {
                     read_ahead::offer(fetch_all);
                 }
@@ -147,13 +148,14 @@ fn loops_over_cold_rows_wait_less_and_read_no_more_pages() {
         ("drop", 2, |world| {
             world.writer.copies.take();
             world.writer.bounds.feed_bytes_min = 1 << 30;
-            (world.writer.bounds.rows_max, world.writer.bounds.bytes_max) = (1_000, 1 << 20);
+            world.writer.bounds.rows_max = 1_000;
+            world.writer.bounds.bytes_max = 1 << 20;
             let extent = Extent { partition: partition(0), keyspace: None };
             let work = DropRows { id: DropId(0), extent, through: Lsn(world.lsn), from: Some(extent.prefix()) };
             world.writer.drop_rows(&work, &mut |_| ()).unwrap();
         }),
     ];
-    let [plain, ahead] = [false, true].map(|reads_ahead| {
+    let measure_waits = |reads_ahead| {
         let mut world = World::cold();
         loops.map(|(_, _, work)| {
             read_ahead::decline();
@@ -161,7 +163,9 @@ fn loops_over_cold_rows_wait_less_and_read_no_more_pages() {
             work(&mut world);
             WAITS.with_borrow(|waits| (waits.pages, waits.time))
         })
-    });
+    };
+    let plain = measure_waits(false);
+    let ahead = measure_waits(true);
     for (((name, speedup, _), (needed, _)), (pages, time)) in loops.into_iter().zip(plain).zip(ahead) {
         assert!(pages <= needed + needed / 10 + 3 && time * speedup <= pages, "{name}: {plain:?} {ahead:?}");
     }

@@ -28,15 +28,18 @@ impl World {
 #[test]
 fn a_copy_has_the_changes_made_while_it_was_written() {
     let mut world = World::flushed();
-    let (before, mut tables) = (world.reader(), Vec::new());
-    let (mut operation, mut bytes) = (0, 0);
+    let before = world.reader();
+    let mut tables = Vec::new();
+    let mut operation = 0;
+    let mut bytes = 0;
     while world.compact() {
         operation += 1;
         world.step(Step::Flush(vec![(usize::from(operation) % KEYS_COUNT, operation)]));
         if operation == 3 {
             world.step(Step::Drop(0, Some(true), 0, 0));
         }
-        (tables, bytes) = (world.tables(), world.writer.usage().bytes);
+        tables = world.tables();
+        bytes = world.writer.usage().bytes;
     }
     assert!(operation > 3);
     assert_eq!((world.tables(), world.writer.usage().bytes), (tables, bytes));

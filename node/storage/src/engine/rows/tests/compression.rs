@@ -20,15 +20,19 @@ struct Shop {
 impl Shop {
     fn new() -> Self {
         let mut world = World::new();
-        (world.writer.bounds, world.writer.training_bytes) = (Bounds::default(), 32 << 10);
+        world.writer.bounds = Bounds::default();
+        world.writer.training_bytes = 32 << 10;
         Self { world, documents: Documents(1), no_dictionary: Arc::default(), user_bytes: 0 }
     }
 
     /// Flushes new documents under random keys, as three nodes would write them.
     fn put(&mut self, keyspace: KeyspaceId, count: usize, document: impl Fn(&mut Documents) -> Vec<u8>) -> Vec<RowKey> {
-        let (mut frozen, mut keys) = (Memtable::default(), Vec::new());
+        let mut frozen = Memtable::default();
+        let mut keys = Vec::new();
         for _ in 0..count {
-            let (name, bytes, lsn) = (self.documents.uuid(), document(&mut self.documents), self.world.next_lsn());
+            let name = self.documents.uuid();
+            let bytes = document(&mut self.documents);
+            let lsn = self.world.next_lsn();
             self.user_bytes += name.len() + bytes.len();
             let key = RowKey::new(partition(0), &Place { keyspace, collection: "orders".into(), key: name.into() });
             let dot = Dot { actor: Actor::incarnation(Documents(lsn.0 % 3).below(u64::MAX)), n: 1_000_000 + lsn.0 };
@@ -109,7 +113,8 @@ fn orders_in_random_order_take_three_quarters_of_their_keys_and_json() {
 fn large_values_that_do_not_compress_take_little_more_than_their_size() {
     // The second and third size have the longest tail and the shortest piece.
     for bytes in [16_500, 18_200, 18_250, 33_000, 535_000] {
-        let (mut shop, value) = (Shop::new(), Documents(1).noise(bytes));
+        let mut shop = Shop::new();
+        let value = Documents(1).noise(bytes);
         for _ in 0..4 {
             _ = shop.put(SHOP, 3_000_000 / bytes, |_| value.clone());
         }

@@ -125,7 +125,8 @@ const BRANCH: u8 = 2;
 
 /// Returns worlds in each of which one bit of one key has flipped, in any table, and in a page of this kind.
 fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World> {
-    let (mut world, file) = (World::new(), SharedFile::default());
+    let mut world = World::new();
+    let file = SharedFile::default();
     world.open(&file);
     world.add_rows(0..ROWS_COUNT);
     world.writer = World::new().writer;
@@ -191,7 +192,8 @@ fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
 fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_until_its_release() {
     let mut world = World::shaped(Fanout::PAIRS);
     let (bounds, others): (Vec<_>, Vec<_>) = (0..40).step_by(2).partition(|row| world.rank(*row) > 0);
-    let (lost, span) = (others[3], KeySpan::only(row_key(others[3]).position()));
+    let lost = others[3];
+    let span = KeySpan::only(row_key(others[3]).position());
     world.add_rows(others);
     world.remove(ROWS, row_key(lost).as_bytes());
     let page = world.reader().list_rows(partition(0), &span, 0).unwrap();

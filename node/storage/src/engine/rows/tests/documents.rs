@@ -24,7 +24,9 @@ impl Documents {
         );
 
         let items = (0..2 + self.below(6)).map(|_| self.item()).collect::<Vec<_>>().join(",");
-        let (id, total, note_count) = (self.uuid(), self.below(99_999), self.below(20));
+        let id = self.uuid();
+        let total = self.below(99_999);
+        let note_count = self.below(20);
         let payment = format!(r#""payment":{{"method":"card","transaction":"{id}","currency":"EUR","total":{total}}}"#);
         let note = self.words(note_count);
         format!(r#"{{{customer},{state},{address},"items":[{items}],{payment},"note":"{note}"}}"#).into()
@@ -35,7 +37,11 @@ impl Documents {
     }
 
     pub(super) fn uuid(&mut self) -> String {
-        let [a, b, c, d, e] = [32, 16, 12, 16, 48].map(|bits| self.below(1 << bits));
+        let a = self.below(1 << 32);
+        let b = self.below(1 << 16);
+        let c = self.below(1 << 12);
+        let d = self.below(1 << 16);
+        let e = self.below(1 << 48);
         format!("{a:08x}-{b:04x}-4{c:03x}-{d:04x}-{e:012x}")
     }
 
@@ -58,7 +64,11 @@ impl Documents {
     }
 
     fn time(&mut self) -> String {
-        let [month, day, hour, minute, second] = [12, 28, 24, 60, 60].map(|bound| self.below(bound));
+        let month = self.below(12);
+        let day = self.below(28);
+        let hour = self.below(24);
+        let minute = self.below(60);
+        let second = self.below(60);
         format!("2026-{:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", month + 1, day + 1)
     }
 

@@ -45,13 +45,15 @@ proptest! {
             world.step(step);
         }
         for partition in world.partitions() {
-            let [whole, chunked] = [usize::MAX, 1].map(|bytes_max| {
+            let verify_in_steps = |bytes_max| {
                 let mut report = VerifyReport { next: Some(Bytes::new()), ..VerifyReport::default() };
                 while let Some(from) = report.next.take() {
                     world.reader().verify_step(partition, from, bytes_max, &mut report).unwrap();
                 }
                 (report.rows, report.damaged_rows, report.ranges_wrong.is_empty())
-            });
+            };
+let whole = verify_in_steps(usize::MAX);
+let chunked = verify_in_steps(1);
             prop_assert_eq!(chunked, whole);
         }
     }

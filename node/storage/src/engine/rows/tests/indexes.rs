@@ -88,7 +88,8 @@ impl IndexedStore {
     }
 
     fn complete(&mut self, effect: StoreEffect) -> Option<StoreDone> {
-        let (reader, writer) = (self.world.reader(), &mut self.world.writer);
+        let reader = self.world.reader();
+        let writer = &mut self.world.writer;
         Some(match effect {
             StoreEffect::Wal(WalEffect::Append(record)) => StoreDone::Synced { through: record.lsn, wal_end: 0 },
             StoreEffect::Wal(WalEffect::Lease(leases)) => StoreDone::Leased(leases),
@@ -115,7 +116,8 @@ impl IndexedStore {
 
     fn bind(&mut self, name: &str, operation: &Operation) -> Object {
         self.world.dots += 1;
-        let (n, total) = (self.world.dots, operation.counter_path().map(|_| Totals::default().plus(3).unwrap()));
+        let n = self.world.dots;
+        let total = operation.counter_path().map(|_| Totals::default().plus(3).unwrap());
         let object = self.world.model.entry(key(name)).or_default();
         let delta = bind(operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total }, object)
             .unwrap();
@@ -241,7 +243,8 @@ fn a_gap_between_entries_hides_no_range_before_or_behind_it() {
 
 #[test]
 fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_directions() {
-    let (mut rig, mut all) = (IndexedStore::new(3), BTreeSet::new());
+    let mut rig = IndexedStore::new(3);
+    let mut all = BTreeSet::new();
     for (number, collection) in (0..24).zip(["b", "c", "c:\0", "cc"].into_iter().cycle()) {
         rig.put(&format!("{collection}/{number}"), [number % 3, number % 5]);
         let entry = |term: i32| IndexEntry {
@@ -335,18 +338,22 @@ fn a_page_of_stale_entries_causes_a_flush() {
 
 #[test]
 fn entries_count_for_memory_flush_debt_disk_and_chunks_only_in_their_own_keyspace() {
-    let [none, elsewhere, indexed] = [0, 4, 1].map(|bits| {
+    let costs_with = |bits| {
         let mut rig = IndexedStore::new(bits);
         rig.world.writer.bounds = Bounds { weight_max: 50_000, ..Bounds::default() };
         for name in ["c/k", "c/l"] {
             rig.put(name, Vec::from_iter(0..100));
         }
         let Some(StoreEffect::Wal(WalEffect::Append(record))) = rig.out.last() else { panic!("no record") };
-        let (memory, disk) = (rig.store.memory().memtables_bytes, record.index_bytes.into());
+        let memory = rig.store.memory().memtables_bytes;
+        let disk = record.index_bytes.into();
         rig.flush();
         assert_eq!(rig.store.memtables_bytes(), 0);
         [memory, disk, rig.store.flush_debt(), rig.store.written().0.chunks]
-    });
+    };
+    let none = costs_with(0);
+    let elsewhere = costs_with(4);
+    let indexed = costs_with(1);
     assert_eq!(none, elsewhere);
     assert!(none.iter().zip(indexed).all(|(none, indexed)| *none < indexed), "{none:?} {indexed:?}");
 }

@@ -140,7 +140,8 @@ fn pages_of_rows_end_with_a_range_and_list_only_their_span() {
     let mut world = World::shaped(Fanout::PAIRS);
     world.add_rows((0..80).step_by(2));
     let keys: Vec<_> = world.model.keys().cloned().collect();
-    let [mut next, to] = [5, 33].map(|index| Some(Bytes::copy_from_slice(keys[index].position())));
+    let mut next = Some(Bytes::copy_from_slice(keys[5].position()));
+    let to = Some(Bytes::copy_from_slice(keys[33].position()));
     let mut pages = Vec::new();
     while let Some(from) = next {
         let page = world.reader().list_rows(partition(0), &KeySpan { from, to: to.clone() }, 0).unwrap();

@@ -6,7 +6,8 @@ impl World {
     /// Flushes one operation on a key that the model does not know. Returns the key.
     fn flush_one(&mut self, name: String, operation: &Operation) -> RowKey {
         let key = RowKey::new(partition(0), &Place { keyspace: LWW, collection: Bytes::new(), key: name.into() });
-        let (mut frozen, lsn) = (Memtable::default(), self.next_lsn());
+        let mut frozen = Memtable::default();
+        let lsn = self.next_lsn();
         let mint = Mint { dot: Dot { actor: Actor(1), n: lsn.0 }, prev: lsn.0 - 1, hlc: Hlc(lsn.0), total: None };
         let delta = bind(operation, &mint, &Object::default()).unwrap();
         frozen.join(&key, Delta { object: &delta, bytes: &delta.encode(), lsn, heals: false });
@@ -57,7 +58,8 @@ fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_small_expired_value() {
     put("long", "b", 100, 99);
     let freeing = [put("long", "a", 1_000, 10), put("once", "a", 100, 10)];
 
-    let (lww, expired_by) = (Arc::clone(&world.lww), Some(WallTime(10)));
+    let lww = Arc::clone(&world.lww);
+    let expired_by = Some(WallTime(10));
     let mut lap = |free_space| {
         let work = Sweep {
             dropped: Arc::default(),

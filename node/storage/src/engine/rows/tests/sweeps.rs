@@ -34,7 +34,9 @@ impl World {
 
     /// Returns a sweep that changes no rows.
     pub(super) fn idle_sweep(&self) -> Sweep {
-        let (dropped, lww, indexes) = (Arc::default(), Arc::clone(&self.lww), Arc::clone(&self.indexes));
+        let dropped = Arc::default();
+        let lww = Arc::clone(&self.lww);
+        let indexes = Arc::clone(&self.indexes);
         Sweep { dropped, expired_by: None, lww, indexes, may_compact: false, pass: None, free_space: DiskSpace::Enough }
     }
 
@@ -248,7 +250,8 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
             let mut state = Versioned { ballot: Ballot(ballot), ..Versioned::default() };
             state.value = Some(Value::json("1"));
             state.ledger.lease = (row < held_count).then_some(LeaseTerms { fence: Version(1), lease_ms: 100 });
-            let (object, lsn) = (&state.object(), world.next_lsn());
+            let object = &state.object();
+            let lsn = world.next_lsn();
             frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
         }
         let flush = world.frozen(frozen);
@@ -268,12 +271,14 @@ fn sweeps_list_expired_consistent_values_once_in_a_lap_and_leave_them_alone() {
     use shoal_protocol::conditional::Ballot;
     use shoal_protocol::object::Versioned;
 
-    let (mut world, mut frozen) = (World::new(), Memtable::default());
+    let mut world = World::new();
+    let mut frozen = Memtable::default();
     for (row, at) in [1_000, 1_001, 1_002, 9_000].into_iter().enumerate() {
         let mut state = Versioned { ballot: Ballot(10_001), ..Versioned::default() };
         state.ledger.expires_at = Some(WallTime(at));
         state.value = Some(Value::json("1"));
-        let (object, lsn) = (&state.object(), world.next_lsn());
+        let object = &state.object();
+        let lsn = world.next_lsn();
         frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
     }
     let flush = world.frozen(frozen);

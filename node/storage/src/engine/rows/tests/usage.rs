@@ -8,7 +8,8 @@ use crate::maintenance::usage::UsageSearch;
 #[test]
 fn a_subtree_is_measured_exactly_without_reading_its_rows() {
     let mut world = World::shaped(Fanout::PAIRS);
-    let (object, keyspace) = (world.rows(&[(1, 9)]).remove(0).object, keyspace(false));
+    let object = world.rows(&[(1, 9)]).remove(0).object;
+    let keyspace = keyspace(false);
     let collections = [("u", 3), ("u:a", 1_500), ("u:a\0", 2), ("u:a/x", 70), ("u:a0", 80), ("u:a:y", 5), ("u:b", 90)];
     let sizes = collections.map(|(collection, count)| {
         let place = |key: u32| Place { keyspace, collection: collection.into(), key: format!("{key:04}").into() };
@@ -24,7 +25,8 @@ fn a_subtree_is_measured_exactly_without_reading_its_rows() {
 
     let all = sizes.iter().sum();
     for (name, live) in [("", all), ("u", all), ("u:a", sizes[1] + sizes[3] + sizes[5]), ("u:b", sizes[6]), ("v", 0)] {
-        let (subtree, mut work) = (Subtree { keyspace, collection: name.into() }, 0);
+        let subtree = Subtree { keyspace, collection: name.into() };
+        let mut work = 0;
         assert_eq!(
             world.reader().subtree_bytes(partition(0), &subtree, &mut work),
             Ok(SubtreeBytes { live, deleted: 0 }),
@@ -44,7 +46,8 @@ fn a_subtree_is_measured_exactly_without_reading_its_rows() {
 #[test]
 fn the_bytes_of_deleted_rows_are_measured_apart() {
     let mut world = World::shaped(Fanout::PAIRS);
-    let (object, keyspace) = (world.rows(&[(1, 9)]).remove(0).object, keyspace(false));
+    let object = world.rows(&[(1, 9)]).remove(0).object;
+    let keyspace = keyspace(false);
     let tombstone = Object::of_context(Object::context_in(&object).unwrap()).encode();
     let key =
         |n: u32| RowKey::new(partition(0), &Place { keyspace, collection: "c".into(), key: format!("{n:03}").into() });

@@ -53,10 +53,12 @@ impl Pair {
                 ..config(&data.path().join(name), name)
             })
         };
-        let (a, b) = (start(0, "a").await.unwrap(), start(1, "b").await.unwrap());
+        let a = start(0, "a").await.unwrap();
+        let b = start(1, "b").await.unwrap();
 
         if let Some(([to_a, to_b], tape)) = relays {
-            let (node_a, node_b) = (a.facts().node, b.facts().node);
+            let node_a = a.facts().node;
+            let node_b = b.facts().node;
             tokio::spawn(relay(to_a, Post { node: node_a, address: listen[0], other: node_b }, Tape::clone(&tape)));
             tokio::spawn(relay(to_b, Post { node: node_b, address: listen[1], other: node_a }, tape));
         }
@@ -151,7 +153,9 @@ async fn transact(client: &Client) {
     let spec = KeyspaceSpec { class: ReplicationClass { n: 1, ..CONSISTENT.class }, ..CONSISTENT };
     client.create_keyspace("core", spec).await.unwrap();
     let core = client.keyspace("core").await.unwrap();
-    let [sold, order, ban] = ["sold", "order", "ban"].map(|key| core.versioned(key).unwrap());
+    let sold = core.versioned("sold").unwrap();
+    let order = core.versioned("order").unwrap();
+    let ban = core.versioned("ban").unwrap();
     let sale = [
         Action::add(&sold, 1, ..=1),
         Action::put(&order, "lamp").unwrap().if_absent(),

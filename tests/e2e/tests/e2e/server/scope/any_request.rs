@@ -110,7 +110,8 @@ impl Inventory {
         let flags = (any::<bool>(), any::<bool>(), prop::bool::weighted(0.2));
         (self.places(), prop::option::of(tampered(position)), prop::bool::weighted(0.2), flags).prop_map(
             |(place, cursor, is_whole, (reverse, values, below))| {
-                let (keyspace, partition) = (place.keyspace, place.partition(CLASS).index);
+                let keyspace = place.keyspace;
+                let partition = place.partition(CLASS).index;
                 let scope = match (is_whole, below) {
                     (true, _) => ScanScope::in_partition(below.then_some(place.collection), partition),
                     (false, true) => ScanScope::Subtree(place.collection),
@@ -196,7 +197,8 @@ async fn get(caller: &mut Caller, place: Place) -> Got {
 
 /// Connects an operator, and a client that may write the collection `OWN` of the keyspace `app`.
 async fn connect(server: &RunningServer) -> (Caller, Caller) {
-    let (address, operator_token) = (server.facts().local_address, secret(1).operator_token());
+    let address = server.facts().local_address;
+    let operator_token = secret(1).operator_token();
     let url = format!("shoal://{address}/?ca={}", server.facts().ca_pin);
     let client = Client::builder().access_token(operator_token.clone()).connect(&url).await.unwrap();
     let token = client.create_token("ada", vec![format!("write:app/{OWN}").parse().unwrap()], None).await.unwrap();
@@ -220,7 +222,8 @@ fn no_cursor_context_id_or_batch_shows_or_changes_a_row_of_another_collection() 
     let (mut operator, client) = runtime.block_on(connect(&server));
     let inventory = runtime.block_on(Inventory::write(&mut operator));
 
-    let (client, own_count) = (RefCell::new(client), Cell::new(0));
+    let client = RefCell::new(client);
+    let own_count = Cell::new(0);
     let mut runner = TestRunner::new(Config { cases: 2_000, failure_persistence: None, ..Config::default() });
     let outcome = runner.run(&inventory.requests(), |request| {
         let (shows_foreign, shows_own) = runtime.block_on(shows(&mut client.borrow_mut(), request));

@@ -68,7 +68,8 @@ impl PublicSite {
     }
 
     fn add(&self, collection: &'static str) -> ClientRequest {
-        let (place, operation) = (self.place(collection), Operation::CounterAdd { by: 1 });
+        let place = self.place(collection);
+        let operation = Operation::CounterAdd { by: 1 };
         ClientRequest::Data(DataRequest::Operate(Operate {
             place,
             operation,

@@ -17,7 +17,8 @@ pub(super) fn draw(dice: &mut Dice, fresh: Option<usize>) -> Request {
         7..=19 => return draw_put(dice),
         _ => {}
     }
-    let (fields, count) = (dice.shuffled(vec!["n", "t", "m.n", "m.t"]), 1 + dice.index(3));
+    let fields = dice.shuffled(vec!["n", "t", "m.n", "m.t"]);
+    let count = 1 + dice.index(3);
     let parts = fields.into_iter().take(count).map(|field| {
         let change = match dice.index(100) {
             0..=4 => Change::Unset,
@@ -32,7 +33,8 @@ pub(super) fn draw(dice: &mut Dice, fresh: Option<usize>) -> Request {
 }
 
 pub(super) fn draw_put(dice: &mut Dice) -> Request {
-    let (mut fields, inner) = (draw_fields(dice), draw_fields(dice));
+    let mut fields = draw_fields(dice);
+    let inner = draw_fields(dice);
     if !inner.is_empty() {
         fields.insert("m".to_owned(), Json::Object(inner));
     }

@@ -38,7 +38,8 @@ fn check(image: &SimDisk, history: &History, what: &str) {
 
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced_and_is_not_reported_as_damage() {
-    let (mut images, mut eventful) = (0, 0);
+    let mut images = 0;
+    let mut eventful = 0;
     let seeds = tier::seeds([1, 16, 80]);
     for seed in seeds.clone() {
         let whole = SimDisk::default();

@@ -211,7 +211,9 @@ fn one_round_hands_a_key_to_the_oldest_transaction_that_waits() {
         Some((**result).clone())
     };
     for slot in [1, 3, 2] {
-        let (anchor, attempt, arrived) = (place.clone(), AttemptId(1), Stamp(slot));
+        let anchor = place.clone();
+        let attempt = AttemptId(1);
+        let arrived = Stamp(slot);
         send(
             &mut scene,
             slot,

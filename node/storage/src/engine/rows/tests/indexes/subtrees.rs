@@ -10,10 +10,12 @@ fn below() -> PeerLookup {
 
 #[test]
 fn pages_merge_the_collections_of_a_subtree_by_their_terms() {
-    let (mut rig, mut expected) = (IndexedStore::new(1), BTreeSet::new());
+    let mut rig = IndexedStore::new(1);
+    let mut expected = BTreeSet::new();
     let inside = ["c:1", "c:1:a", "c:1:a\0", "c:1:a:b"];
     for (number, collection) in (0..32_i32).zip(inside.into_iter().chain(["c", "c:1-", "c:10", "c:1;"]).cycle()) {
-        let (term, key) = (Term::from(number % 3).key().0, (number / 8).to_string());
+        let term = Term::from(number % 3).key().0;
+        let key = (number / 8).to_string();
         rig.put(&format!("{collection}/{key}"), number % 3);
         if inside.contains(&collection) {
             expected.insert(IndexEntry { term, collection: collection.into(), key: key.into() });
@@ -24,7 +26,8 @@ fn pages_merge_the_collections_of_a_subtree_by_their_terms() {
     }
 
     for reverse in [false, true] {
-        let (mut rest, mut found) = (PeerLookup { reverse, ..below() }, Vec::<IndexEntry>::new());
+        let mut rest = PeerLookup { reverse, ..below() };
+        let mut found = Vec::<IndexEntry>::new();
         for _ in &expected {
             found.extend(rig.page(&rest).unwrap().entries);
             let last = found.last().unwrap();

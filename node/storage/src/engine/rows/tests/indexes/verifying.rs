@@ -22,14 +22,16 @@ fn an_index_names_no_keys_while_its_rows_are_in_quarantine() {
 
 #[test]
 fn a_flipped_bit_in_an_entry_or_a_header_hides_no_key_from_lookups_flushes_or_copies() {
-    let (mut whole, file) = (IndexedStore::new(1), damage::SharedFile::default());
+    let mut whole = IndexedStore::new(1);
+    let file = damage::SharedFile::default();
     whole.world.open(&file);
     for number in 0..6 {
         whole.put(&format!("c/{number}"), 2 * number);
     }
     whole.flush();
     whole.world.writer = World::new().writer;
-    let (bytes, id) = (file.bytes(), spec(false).id().0.to_be_bytes());
+    let bytes = file.bytes();
+    let id = spec(false).id().0.to_be_bytes();
     let places = bytes.windows(8).enumerate().filter(|(_, window)| *window == id).map(|(at, _)| at);
     let flips: Vec<_> = places.flat_map(|at| [(at, 0x40), (at + 7, 1), (at + 12, 0x80), (at - 1, 1)]).collect();
     assert_eq!(flips.len(), 7 * 4);
