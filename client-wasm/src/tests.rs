@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use shoal_protocol::object::{OperationKind, TypeTag};
 
-const COLLECTION: &str = include_str!("../npm/src/collection.js");
+const COLLECTION: &str = include_str!("../npm/src/page/collection.js");
 const DECLARATIONS: &str = include_str!("../npm/src/index.d.ts");
-const HANDLES: &str = include_str!("../npm/src/handles.js");
-const PREVIEW: &str = include_str!("../npm/src/preview.js");
-const VIEWS: &str = include_str!("../npm/src/object.js");
+const HANDLES: &str = include_str!("../npm/src/page/handles.js");
+const PREVIEW: &str = include_str!("../npm/src/page/preview.js");
+const VIEWS: &str = include_str!("../npm/src/values/object.js");
 
 /// Returns the text between the first `start` and the next `end`.
 fn between<'a>(source: &'a str, start: &str, end: &str) -> &'a str {

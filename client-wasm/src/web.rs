@@ -3,10 +3,10 @@
 //! Shape: JavaScript calls a method for each event, and gets the actions to perform. They are an array of
 //! arrays, each with an action's name, its arguments, and the regions that its error names. Rust never calls JavaScript back.
 //! Bytes are `Uint8Array`s. All other values are JavaScript strings, which need less code on both sides than
-//! `str`. Objects cross in their canonical encoding, which `npm/src/object.js` reads. A place is an
+//! `str`. Objects cross in their canonical encoding, which `npm/src/values/object.js` reads. A place is an
 //! array of keyspace, collection and key. Keyspaces are identified by name, so a page continues with the new
 //! one if a keyspace is dropped and created again.
-//! Source: docs/decisions/0024. `npm/src/leader.js` performs the actions.
+//! Source: docs/decisions/0024. `npm/src/replica/leader.js` performs the actions.
 
 mod json;
 

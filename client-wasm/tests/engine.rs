@@ -41,7 +41,7 @@ impl Page {
         Self { engine, records, witness, sent: Vec::new() }
     }
 
-    /// Performs actions as `npm/src/leader.js` does.
+    /// Performs actions as `npm/src/replica/leader.js` does.
     fn perform(&mut self, actions: Array) {
         for action in actions.iter().map(|action| Array::from(&action)) {
             match &*text(&action.get(0)) {

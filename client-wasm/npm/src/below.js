@@ -4,11 +4,11 @@
 // Invariant: a query runs after the stream has opened and after each change, so its last result misses nothing.
 
 import { ShoalError } from './errors.js';
-import { stringify } from './json.js';
+import { transportOf } from './http/transport.js';
 import { Observable } from './observable.js';
-import { pageWrites } from './server-own-writes.js';
-import { transportOf } from './server-transport.js';
 import { Client } from './server.js';
+import { pageWrites } from './server/own-writes.js';
+import { stringify } from './values/json.js';
 
 const REFRESH_MS = 1000;
 const BACKOFF_MAX_MS = 30_000;

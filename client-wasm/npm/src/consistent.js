@@ -3,14 +3,14 @@
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
 
-import { noteDigits, withDigits } from './digits.js';
 import { ShoalError } from './errors.js';
-import { checkJson, parseExact, stringify } from './json.js';
-import { Query } from './query.js';
-import { Call, onAbort, sleep } from './server-call.js';
-import { CHANGED, errorOf, keyspaceOf, newSlot, transportOf } from './server-transport.js';
-import { exactValues } from './terms.js';
-import * as transactions from './transaction.js';
+import { Call, onAbort, sleep } from './http/call.js';
+import * as transactions from './http/transaction.js';
+import { CHANGED, errorOf, keyspaceOf, newSlot, transportOf } from './http/transport.js';
+import { Query } from './query/query.js';
+import { noteDigits, withDigits } from './values/digits.js';
+import { checkJson, parseExact, stringify } from './values/json.js';
+import { exactValues } from './values/terms.js';
 
 const CALL_MS = 10_000;
 // An attempt of a transaction may have to wait this long for a coordinator that has died.
@@ -56,7 +56,7 @@ export class Nodes {
     return this.#transport.decide((idempotency_key) => ({ ...this.#single({ ...operation, idempotency_key }), skip, isUrgent }), call);
   }
 
-  // The `send` of transaction.js. `options` can have `signal` and `timeoutMs`.
+  // The `send` of http/transaction.js. `options` can have `signal` and `timeoutMs`.
   transact = async ({ actions, idempotency_key: given }, options) => {
     const call = this.#transport.begin(options);
     for (const action of actions) this.#restoreDigits(action);

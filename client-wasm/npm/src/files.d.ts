@@ -1,6 +1,6 @@
 // Files in a browser: stored here at once, uploaded in the background, and fetched on demand. Guide: docs/files.md.
 
-import type { FileInfo, FileOptions } from './files-remote.js';
+import type { FileInfo, FileOptions } from './files/remote.js';
 import type { Live, Shoal, ShoalError } from './index.js';
 
 export type { FileInfo, FileOptions };

@@ -3,10 +3,10 @@
 // Invariant: no byte of a file passes through the replica, its outbox or its connection.
 
 import { ShoalError } from './errors.js';
-import { CHUNK_BYTES, DAY_MS, blobOf, checkId, chunkAt, describe, hashOf, idOf, infoOf, notFound, splitPath } from './files-format.js';
-import { FileQueue, isUpload, mayBeCommitted, sentBytesOf } from './files-queue.js';
+import { CHUNK_BYTES, DAY_MS, blobOf, checkId, chunkAt, describe, hashOf, idOf, infoOf, notFound, splitPath } from './files/format.js';
+import { FileQueue, isUpload, mayBeCommitted, sentBytesOf } from './files/queue.js';
+import { Call, onAbort, only } from './http/call.js';
 import { Derived, Observable, closed } from './observable.js';
-import { Call, onAbort, only } from './server-call.js';
 
 // A browser opens six connections to a node. Uploads and queries need some, too.
 const DOWNLOADS_MAX = 3;

@@ -1,11 +1,11 @@
 // The client with its WebAssembly module inside, for bundlers and servers that carry only scripts. It is a third
 // larger.
 
-import { open as openWith } from './open.js';
 import module from './engine_inline.js';
+import { open as openWith } from './page/open.js';
 
 export { ShoalError } from './errors.js';
-export { add, addToSet, removeFromSet } from './handles.js';
+export { add, addToSet, removeFromSet } from './page/handles.js';
 
 export const open = (options) =>
   openWith({ wasm: Uint8Array.from(atob(module), (character) => character.charCodeAt(0)), ...options });

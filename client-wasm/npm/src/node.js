@@ -2,10 +2,10 @@
 
 import { readFileSync } from 'node:fs';
 import { WebSocket } from 'ws';
-import { open as openWith } from './open.js';
+import { open as openWith } from './page/open.js';
 
 export { ShoalError } from './errors.js';
-export { add, addToSet, removeFromSet } from './handles.js';
+export { add, addToSet, removeFromSet } from './page/handles.js';
 
 export function open(options = {}) {
   const wasm = readFileSync(new URL('./engine_bg.wasm', import.meta.url));

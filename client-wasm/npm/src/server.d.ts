@@ -9,7 +9,7 @@
  */
 
 import type { Action, Bounds, Fenced, Lease, LockOptions } from './consistent.js';
-import type { Files } from './files-remote.js';
+import type { Files } from './files/remote.js';
 import type { Aggregates, Conflicts, Element, Group, Json, Level, Membership, Patch, Paths, Query, Selected, Shoal, Where } from './index.js';
 import { ShoalError } from './index.js';
 
@@ -402,4 +402,4 @@ export class SigningKey {
  * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also covers `ada:x`.
  */
 export function grant(texts: TemplateStringsArray, ...names: string[]): string;
-export type { Files } from './files-remote.js';
+export type { Files } from './files/remote.js';

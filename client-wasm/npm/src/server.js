@@ -5,22 +5,22 @@
 
 import { Nodes, Versioned, acquire } from './consistent.js';
 import { ShoalError } from './errors.js';
-import { Files } from './files-remote.js';
-import { stringify } from './json.js';
-import { Query } from './query.js';
-import { only, sleep } from './server-call.js';
-import { Entry, Operation, atOf, checkAfter, defined, documentOf, encodePatch, membersOf, withDigitsOf } from './server-data.js';
-import { Keys } from './server-keys.js';
-import { OwnWrites, pageWrites } from './server-own-writes.js';
-import { Queries } from './server-queries.js';
-import { ServerRoutes } from './server-regions.js';
-import { CHANGED, Transport, transportOf } from './server-transport.js';
-import { watch } from './server-watch.js';
-import { copyOf, perform, transaction } from './transaction.js';
+import { Files } from './files/remote.js';
+import { only, sleep } from './http/call.js';
+import { copyOf, perform, transaction } from './http/transaction.js';
+import { CHANGED, Transport, transportOf } from './http/transport.js';
+import { Query } from './query/query.js';
+import { Entry, Operation, atOf, checkAfter, defined, documentOf, encodePatch, membersOf, withDigitsOf } from './server/data.js';
+import { Keys } from './server/keys.js';
+import { OwnWrites, pageWrites } from './server/own-writes.js';
+import { Queries } from './server/queries.js';
+import { ServerRoutes } from './server/regions.js';
+import { watch } from './server/watch.js';
+import { stringify } from './values/json.js';
 
 export { Operation, ShoalError };
-export { UnknownOutcome } from './server-call.js';
-export { SigningKey, grant } from './server-tokens.js';
+export { UnknownOutcome } from './http/call.js';
+export { SigningKey, grant } from './server/tokens.js';
 
 const EXPIRY = 'expiresIn expiresAt';
 const TERMS = 'after fence w level';

@@ -3,7 +3,7 @@
 // Shape: the feed of changes, which includes pending writes, is TanStack DB's synced state. So a mutation ends when it is durable in
 // this browser, and a later refusal is one more change.
 
-import { flawOf, isFields, stringify } from './json.js';
+import { flawOf, isFields, stringify } from './values/json.js';
 
 // Fields that TanStack DB adds to the rows that it returns.
 const VIRTUAL = /^\$(synced|origin|key|collectionId|hasPendingWrites)$/;

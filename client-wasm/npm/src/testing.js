@@ -4,14 +4,14 @@
 // client.
 
 import { ShoalError } from './errors.js';
-import { Link } from './link.js';
 import { load } from './module.js';
-import { PAGE_ROWS, Query } from './query.js';
+import { Shoal } from './page/shoal.js';
+import { PAGE_ROWS, Query } from './query/query.js';
+import { Totals, operandsOfRow } from './query/totals.js';
+import { Link } from './replica/link.js';
+import { MemoryStore } from './replica/store.js';
 import init, { Sandbox } from './sandbox.js';
-import { Shoal } from './shoal.js';
-import { MemoryStore } from './store.js';
-import { Totals, operandsOfRow } from './totals.js';
-import { Reading, projectionOf, rowOf } from './views.js';
+import { Reading, projectionOf, rowOf } from './values/views.js';
 
 // How long a client waits for a change before the node responds that there was none.
 const LAPSE_MS = 10_000;

@@ -3,8 +3,8 @@
 // Shape: an update is the registers `NAME/ID.INDEX.COUNT`, usually one. `ID` is `s` for a snapshot or `u` for an edit, the time,
 // and random digits. A snapshot is an update that contains others.
 // Without a connection, edits form *runs*, whose ids end in `_0`, `_1` and so on. Each update of a run contains the one before, and
-// replaces it in the browser unless it may have been sent (`parking.js`).
-// With a connection, every write may have been sent. So while nodes delay writes, edits are merged in the stash (`stash.js`) instead.
+// replaces it in the browser unless it may have been sent (`replica/parking.js`).
+// With a connection, every write may have been sent. So while nodes delay writes, edits are merged in the stash (`page/stash.js`) instead.
 // Invariants: a key never gets another value. Compaction deletes a key only after nodes have acknowledged a snapshot, under a new
 // key, that contains it. So compactors need no coordination, and can stop at any point.
 

@@ -4,8 +4,8 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { add, addToSet, removeFromSet } from 'shoal-client';
 import { sandbox } from 'shoal-client/testing';
-import { parseWithDigits } from '../src/digits.js';
-import { aggregate } from '../src/http.js';
+import { parseWithDigits } from '../src/values/digits.js';
+import { aggregate } from '../src/http/requests.js';
 
 const { replicas: [ada, ben], close } = await sandbox();
 after(close);

@@ -6,7 +6,7 @@ import { open } from 'shoal-client';
 import webSocket from 'ws';
 import * as Y from 'yjs';
 import { ShoalProvider } from '../dist/yjs.js';
-import { MemoryStore } from '../src/store.js';
+import { MemoryStore } from '../src/replica/store.js';
 import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start();

@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Leader } from '../src/leader.js';
-import { MemoryStore, openStore } from '../src/store.js';
-import { Tabs } from '../src/tabs.js';
-import { tokensOf } from '../src/token.js';
+import { Leader } from '../src/replica/leader.js';
+import { MemoryStore, openStore } from '../src/replica/store.js';
+import { Tabs } from '../src/replica/tabs.js';
+import { tokensOf } from '../src/replica/token.js';
 
 // Starts a leader for two nodes, of which n1 says that n2 is down. The time of the cluster is 0. `pass` moves the clock.
 function start(t, token, { store = new MemoryStore(), tell = () => {} } = {}) {

@@ -5,7 +5,7 @@ import { after, test } from 'node:test';
 import { runInNewContext } from 'node:vm';
 import { add, addToSet, open, removeFromSet } from 'shoal-client';
 import { versioned } from 'shoal-client/consistent';
-import { dial } from '../src/link.js';
+import { dial } from '../src/replica/link.js';
 import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start();

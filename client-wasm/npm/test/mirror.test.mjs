@@ -3,12 +3,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { Leader } from '../src/leader.js';
-import { Live, totalsOf } from '../src/live.js';
-import { Mirror } from '../src/mirror.js';
-import { Query } from '../src/query.js';
-import { ALL } from '../src/range.js';
-import { rowOf } from '../src/views.js';
+import { Leader } from '../src/replica/leader.js';
+import { Live, totalsOf } from '../src/query/live.js';
+import { Mirror } from '../src/page/mirror.js';
+import { Query } from '../src/query/query.js';
+import { ALL } from '../src/query/range.js';
+import { rowOf } from '../src/values/views.js';
 
 const HEAD = [1, 0x93, 0x91, 1, 0x91, 1, 0x81];
 const counter = (sum) => Uint8Array.of(...HEAD, 4, 0x96, 0, sum, 0, 0, 0, 0);

@@ -4,9 +4,9 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import init, { sample } from '../dist/sandbox.js';
-import { parse, utf8 } from '../src/json.js';
-import { project } from '../src/object.js';
-import { at } from '../src/views.js';
+import { parse, utf8 } from '../src/values/json.js';
+import { project } from '../src/values/object.js';
+import { at } from '../src/values/views.js';
 
 await init({ module_or_path: readFileSync(new URL('../dist/sandbox_bg.wasm', import.meta.url)) });
 

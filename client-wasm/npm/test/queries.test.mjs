@@ -8,7 +8,7 @@ import { after, test } from 'node:test';
 import { add, addToSet, open as openClient } from 'shoal-client';
 import { versioned } from 'shoal-client/consistent';
 import { Client } from 'shoal-client/server';
-import { parse, parseExact, stringify } from '../src/json.js';
+import { parse, parseExact, stringify } from '../src/values/json.js';
 import { NODES, connect as connectPage, open, site, tab, until } from './cluster.mjs';
 
 const ROOT = join(import.meta.dirname, '../../..');

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { ShoalError } from '../src/errors.js';
-import { request } from '../src/http.js';
+import { request } from '../src/http/requests.js';
 
 test('the errors of the replica have the same fields as those of HTTP', () => {
   const busy = new ShoalError('overloaded', 'overloaded (cpu); try again in 50 ms');

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { KEEP_MS, readAgain } from '../src/own-writes.js';
-import { Regions, router } from '../src/regions.js';
+import { KEEP_MS, readAgain } from '../src/replica/own-writes.js';
+import { Regions, router } from '../src/replica/regions.js';
 
 function world(t, options) {
   const down = new Set();

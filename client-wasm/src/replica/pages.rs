@@ -2,7 +2,7 @@
 //!
 //! Shape: the leaves of a B+ tree. A page is named by its *start*, and has the rows of its collection from there up
 //! to the next page, in key order. A row is three lengths (32 bits each, little-endian), and then its key, its object
-//! and its proofs. A page is one record of the store, and `npm/src/pages.js` reads the same bytes.
+//! and its proofs. A page is one record of the store, and `npm/src/values/pages.js` reads the same bytes.
 //! Invariant: the bytes of a page never change. A change makes a copy, so pages can be shared.
 //! Source: docs/decisions/0089.
 

@@ -1,0 +1,323 @@
+// Sends requests to the JSON API: chooses a node, bounds each attempt, and decides whether to try again.
+//
+// Shape: a *request* has `method` and `path` (after `/v1/`), and optionally
+// - `parameters`, `headers` and `body`, and the `keyspaces` whose data it carries;
+// - `repeat`, the effect of sending a write twice: `counts_once` or `counts_again`; and `mayBeStored` if it was sent before;
+// - `read(body, headers)`, which makes the result. A `ShoalError` that it throws is a refusal, and any other error a foreign response;
+// - `mayBeAbsent`, if `read` takes `not_found`, and `canFallBack`, if the first `unavailable` ends it;
+// - `guard(request, region, send)`, which makes each attempt, and can send other requests to the chosen node;
+// - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a number of nodes to `skip`.
+// *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn from `failed` and `served`.
+// Source: docs/design/requests.md#retries.
+// Invariants: a write that may be stored is never reported as refused. One that would count again is then not repeated.
+
+import { ShoalError } from '../errors.js';
+import { parseWithDigits } from '../values/digits.js';
+import { randomHex, stringify } from '../values/json.js';
+import { Call, Turns, UnknownOutcome, checkTimeout, sleep } from './call.js';
+
+// The refusals that say that a key is not as it was read.
+export const CHANGED = ['changed', 'exists', 'absent'];
+// The refusals that hold for all attempts of a write.
+const VERDICTS = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'not_an_object', 'too_large', 'refused', 'conflict'];
+// One attempt may take this part of a call's time, so that a silent node leaves time for others.
+const ATTEMPT_PART = 0.3;
+// The node gets this part of an attempt's time, so that its response still arrives.
+const NODE_PART = 0.9;
+// `fetch` opens a connection for each request in flight.
+const REQUESTS_MAX = 64;
+const PAUSE_FIRST_MS = 25;
+export const PAUSE_MS_MAX = 1000;
+// The settings of a keyspace are fetched again after this time, because another one may have taken its name.
+const SETTINGS_MS = 60_000;
+// A page asks a node last for this long after a failure.
+const AVOID_MS = 60_000;
+
+const transports = new WeakMap();
+
+// Returns the transport with the nodes, the token, the routes and the end of a browser's client.
+export function transportOf(db) {
+  if (db.http.urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no JSON API, and no consistent keyspaces');
+  if (!transports.has(db)) transports.set(db, new Transport(db.http, () => new PageRoutes(db.http)));
+  return transports.get(db);
+}
+
+export class Transport {
+  turns = new Turns();
+  // By keyspace, each with the time `until` which it is used.
+  settings = new Map();
+  #options;
+  #slots = [];
+  #stamp = 0;
+
+  // `check` throws if no call may begin now, and `closed` is a signal. `token`, `timeoutMs`, `level` and `fetch` are those of `Client`.
+  constructor(options, routesOf) {
+    this.#options = options;
+    this.timeoutMs = checkTimeout(options.timeoutMs ?? 10_000);
+    this.closed = options.closed;
+    this.routes = routesOf(this);
+  }
+
+  begin({ signal, timeoutMs } = {}) {
+    signal?.throwIfAborted();
+    this.#options.check();
+    return new Call(checkTimeout(timeoutMs ?? this.timeoutMs), signal);
+  }
+
+  // Sends an idempotent request, and resolves to `{ body, headers }`. Throws the error of the last attempt, whatever earlier ones have stored.
+  async send(method, path, { keyspace, json, bytes, headers, guard, prefixes, signal, attemptMs = 0, timeoutMs = Math.max(attemptMs, this.timeoutMs) } = {}) {
+    const type = bytes ? 'application/octet-stream' : json === undefined ? null : 'application/json';
+    const request = { method, path, keyspaces: keyspace ? [keyspace] : [], body: bytes ?? stringify(json), attemptMs, guard, prefixes };
+    const read = (body, headers) => ({ body, headers });
+    return this.request({ ...request, headers: { 'content-type': type, ...headers }, read }, this.begin({ signal, timeoutMs }));
+  }
+
+  // Sends a request to one node after the other, until there is a verdict.
+  async request(request, call) {
+    const state = { mayBeStored: request.mayBeStored, failed: [] };
+    try {
+      return await this.#repeat(request, call, state);
+    } catch (error) {
+      if (!state.mayBeStored || (error !== call.signal?.reason && VERDICTS.includes(error.code))) throw error;
+      throw Object.assign(new UnknownOutcome(`the write may have been stored: ${error?.message ?? error}`), { cause: error });
+    }
+  }
+
+  // Sends the write `requestOf(idempotencyKey)`, which counts once. A sequence slot takes one write at a time.
+  async decide(requestOf, call) {
+    const slot = this.#slots.pop() ?? newSlot();
+    this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
+    try {
+      return await this.decideAs(`${slot}:${this.#stamp}`, requestOf, call);
+    } finally {
+      this.#slots.push(slot);
+    }
+  }
+
+  // The same with this idempotency key. One that `mayBeUsed` by an earlier call is never replaced.
+  async decideAs(key, requestOf, call, mayBeUsed) {
+    for (;;) {
+      try {
+        return await this.request({ ...requestOf(key), repeat: 'counts_once' }, call);
+      } catch (error) {
+        const isRefused = error?.code === 'idempotency_key_refused';
+        if (error?.code === 'unknown') throw Object.assign(error, { problem: { idempotency_key: key } });
+        if (isRefused && mayBeUsed) throw new UnknownOutcome(error.message, { idempotency_key: key });
+        if (!isRefused || !key) throw error;
+        key = error.problem.idempotency_key;
+      }
+    }
+  }
+
+  async settingsOf(keyspace, call) {
+    const path = `keyspaces/${encodeURIComponent(keyspace)}`;
+    const known = () => this.settings.get(keyspace)?.until > performance.now() && this.settings.get(keyspace);
+    const read = (settings) => this.settings.set(keyspace, { ...having(settings, 'layout'), until: performance.now() + SETTINGS_MS }).get(keyspace);
+    return known() || this.turns.take(path, call, () => known() || this.request({ method: 'GET', path, read }, call));
+  }
+
+  // Returns the headers of a request, with a current token.
+  async headersOf({ headers }, call) {
+    let { token } = this.#options;
+    if (typeof token === 'function') token = await call.wait('the token', () => fetchToken(token));
+    if (token && !/^\s*[!-~]+\s*$/.test(token)) throw new ShoalError('config', 'invalid token: it must be one word of ASCII characters');
+
+    const all = {};
+    for (const [name, value] of present({ ...headers, authorization: token ? `Bearer ${`${token}`.trim()}` : null })) {
+      if (/[^ -~]/.test(value)) throw new ShoalError('config', `invalid value for the header ${name}`);
+      all[name.toLowerCase()] = `${value}`;
+    }
+    return all;
+  }
+
+  fetch(url, options) {
+    return (this.#options.fetch ?? fetch)(url, { ...options, redirect: 'manual' });
+  }
+
+  // Returns a `response` with its `text`.
+  exchange(url, options, call, ms) {
+    const work = async (signal) => {
+      try {
+        const response = await this.fetch(url, { ...options, signal });
+        return { response, text: await response.text() };
+      } catch (cause) {
+        throw unreachable(url, cause);
+      }
+    };
+    return call.wait(url.host, work, ms);
+  }
+
+  async #repeat(request, call, state) {
+    const { failed } = state;
+    const route = await this.routes.locate(request, call);
+    const skipped = [];
+    while (skipped.length < request.skip % route.count) skipped.push(route.choose(skipped));
+
+    for (;;) {
+      // The node is chosen after the wait, in which others may have found one dead.
+      const attempt = () => {
+        const node = route.choose([...skipped, ...failed]);
+        const send = (one) => this.#attempt(one, node, call, state);
+        const sent = request.guard ? this.#guarded(request, node, send) : send(request);
+        return sent.then((result) => ({ node, result }), (error) => ({ node, error }));
+      };
+      const { node, result, error } = await (request.isUrgent ? attempt() : this.turns.take('requests', call, attempt, REQUESTS_MAX));
+      if (error === undefined) return this.routes.served(node, [...skipped, ...failed]), result;
+      if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
+
+      failed.push(node);
+      if (!mayGoOn(error, failed, route) || (request.canFallBack && error.code === 'unavailable')) throw error;
+      this.routes.failed(node, error, request);
+      const ms = pauseAfter(error, failed, route);
+      if ((state.mayBeStored && request.repeat === 'counts_again') || ms >= call.leftMs) throw error;
+      if (ms > 0) await sleep(ms, call.signal);
+      if (call.leftMs <= 0) throw error;
+    }
+  }
+
+  // Reads again if a load balancer has moved to another region, which may lack the client's writes.
+  async #guarded(request, node, send) {
+    const expected = this.routes.serving?.(node);
+    const result = await request.guard(request, expected ?? node, send);
+    const region = this.routes.serving?.(node);
+    return expected && region !== expected ? request.guard(request, region, send) : result;
+  }
+
+  async #attempt(request, node, call, state) {
+    const { method, path, body, repeat, attemptMs = 0, read = (body) => body } = request;
+    const headers = await this.headersOf(request, call);
+    let ms = Math.min(call.leftMs, Math.max(call.ms * ATTEMPT_PART, attemptMs));
+    if (repeat === 'counts_again') {
+      await this.#probe(node, call, ms);
+      ms = call.leftMs;
+    }
+    const usual = {
+      timeout_ms: /^(data|query|batch|transaction)\b/.test(path) ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
+      level: /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path) ? this.#options.level : null,
+    };
+    const url = urlOf(node, request, usual);
+
+    call.signal?.throwIfAborted();
+    try {
+      const { response, text } = await this.exchange(url, { method, headers, body }, call, ms);
+      return readResponse(url, response, text, { ...request, read: (...all) => (this.routes.heard?.(node, response.headers), read(...all)) });
+    } catch (error) {
+      const isRefused = error !== call.signal?.reason && (error.isUnsent || (error.problem?.code && error.code !== 'unknown'));
+      if (repeat && ms > 0 && !isRefused) state.mayBeStored = true;
+      throw error;
+    }
+  }
+
+  // Checks that a node responds at all, before it gets a write that cannot be repeated at another one.
+  async #probe(node, call, ms) {
+    if (this.routes.urls.length === 1) return;
+    const url = new URL(`${node}/healthz`);
+    const { response } = await this.exchange(url, {}, call, ms);
+    if (response.status >= 500) throw foreign(url, response);
+  }
+}
+
+// The routes of a browser, whose connection has chosen the region.
+class PageRoutes {
+  #http;
+  #avoidedUntil = new Map();
+
+  constructor(http) {
+    this.#http = http;
+    this.urls = http.urls;
+  }
+
+  async locate({ keyspaces = [] }, call) {
+    const routeOf = (keyspace) => call.wait('the regions of the keyspace', (signal) => this.#http.routeOf?.(keyspace, signal) ?? this.urls);
+    const [first = this.urls, ...others] = await Promise.all(keyspaces.map(routeOf));
+    const urls = first.filter((url) => others.every((route) => route.includes(url)));
+    if (urls.length === 0) throw new ShoalError('wrong_region', `none of the client's \`nodes\` may serve ${keyspaces.join(' and ')}`);
+
+    const avoidedMs = (url) => Math.max(0, (this.#avoidedUntil.get(url) ?? 0) - performance.now());
+    return { count: urls.length, choose: (failed) => cheapest(urls, (url) => [countOf(url, failed), avoidedMs(url)]) };
+  }
+
+  failed(node) {
+    this.#avoidedUntil.set(node, performance.now() + AVOID_MS);
+  }
+
+  served(node, failed) {
+    for (const other of failed) this.failed(other);
+    this.#avoidedUntil.delete(node);
+  }
+}
+
+// Returns the URL of a request at a node. The `usual` parameters yield to those of the request.
+export function urlOf(node, { path, parameters }, usual) {
+  const url = new URL(`${node}/v1/${path}`);
+  const missing = present(usual).filter(([name]) => !url.searchParams.has(name));
+  for (const [name, value] of [...missing, ...present(parameters)]) url.searchParams.set(name, value);
+  return url;
+}
+
+// Returns the result of a request, or throws the error that its response stands for.
+export function readResponse(url, response, text, { read, mayBeAbsent }) {
+  try {
+    const body = response.status === 204 ? undefined : parseWithDigits(text);
+    if (!response.ok && !(mayBeAbsent && body.code === 'not_found')) throw errorOf(body);
+    return read(body, response.headers);
+  } catch (error) {
+    throw error instanceof ShoalError ? error : foreign(url, response);
+  }
+}
+
+// Returns the error for a problem of the API.
+export function errorOf(problem) {
+  const { code, detail } = problem;
+  if (!code.match(/^[a-z_]+$/)) throw new TypeError('not an error code');
+  const error = code === 'unknown' ? new UnknownOutcome(detail, problem) : new ShoalError(code, detail, problem);
+  error.retryable ||= code === 'hints_full' || 'retry_after_ms' in problem;
+  return error;
+}
+
+// Returns a part of a response, unless it lacks this member.
+export function having(body, name) {
+  if (body[name] === undefined) throw new TypeError(`no ${name}`);
+  return body;
+}
+
+// Returns the error for a failure of `fetch`. Only Node.js tells that a request was not sent.
+export function unreachable(url, cause) {
+  const { code = '', syscall, message } = cause?.cause?.errors?.[0] ?? cause?.cause ?? cause ?? {};
+  const isUntrusted = /CERT|UNABLE_TO_VERIFY/.test(code);
+  const isUnsent = isUntrusted || ['connect', 'getaddrinfo'].includes(syscall) || code === 'UND_ERR_CONNECT_TIMEOUT';
+  const advice = isUntrusted ? '; set NODE_EXTRA_CA_CERTS to the file that `shoal connect-info --ca` prints' : '';
+  return Object.assign(new ShoalError(isUntrusted ? 'untrusted' : 'offline', `no response from ${url.origin}: ${message}${advice}`), { cause, isUnsent });
+}
+
+// Whether a further attempt may succeed. Another node may have a certificate that this client trusts, or another region.
+export const mayGoOn = ({ code, retryable }, failed, { count }) =>
+  ['untrusted', 'wrong_region'].includes(code) ? failed.length < count : retryable && code !== 'stale';
+
+// Returns how long to wait: not at all until each node was tried, unless the node has named a delay.
+export function pauseAfter(error, failed, { count }) {
+  const rounds = Math.floor(failed.length / count);
+  const named = error.code === 'no_token' ? PAUSE_MS_MAX : error.problem?.retry_after_ms;
+  return Math.max(rounds && Math.random() * Math.min(PAUSE_FIRST_MS * 2 ** rounds, PAUSE_MS_MAX), named ?? 0);
+}
+
+// Returns the first item whose list of costs is the least.
+export function cheapest(items, costsOf) {
+  const compare = ([, one], [, other]) => one.map((cost, at) => cost - other[at]).find(Boolean) ?? 0;
+  return items.map((item) => [item, costsOf(item)]).sort(compare)[0][0];
+}
+
+export const countOf = (item, items) => items.filter((one) => one === item).length;
+export const newSlot = () => randomHex().slice(16);
+export const keyspaceOf = (at) => decodeURIComponent(at.split('/')[0]);
+
+async function fetchToken(source) {
+  try {
+    return await source();
+  } catch (error) {
+    throw error instanceof ShoalError ? error : new ShoalError('no_token', `the token function failed: ${error?.message ?? error}`);
+  }
+}
+
+const present = (object) => Object.entries(object ?? {}).filter(([, value]) => value != null);
+const foreign = (url, { status }) => Object.assign(new ShoalError('protocol', `${url.host}: the response ${status} is not from a node of Shoal`), { retryable: true });

@@ -1,0 +1,195 @@
+// Checks a query, and evaluates it on the rows of this tab.
+//
+// Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json` tests both.
+// Source: `protocol/src/query.rs`, docs/documents.md.
+
+import { ShoalError } from '../errors.js';
+import { isObject, isText, utf8 } from '../values/json.js';
+import { compare, cursorOf, positionOf, sortKey, termOf, valuesAt } from '../values/terms.js';
+import { overlap, rangeOf } from './range.js';
+
+export const PAGE_ROWS = 100;
+export const KEY = '__key__';
+const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, in or exists';
+
+const listOf = (value) => [value ?? []].flat();
+const isScalar = (value) => termOf(value) && (typeof value !== 'number' || Number.isFinite(value));
+
+// What a member or an operand must be, and the remedy if it is not.
+const TEXT = [isText, 'use a string'];
+const BOOLEAN = [(value) => typeof value === 'boolean', 'use true or false'];
+const SCALAR = [isScalar, 'use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}'];
+const CHOICES = [(value) => Array.isArray(value) && value.every(isScalar), 'use an array of strings, numbers, booleans or null'];
+const PATHS = [(value) => listOf(value).length > 0 && listOf(value).every(isText), 'name one or more fields, as in ["price", "customer.city"]'];
+const MEMBERS = {
+  __proto__: null,
+  where: [isObject, 'use an object, such as {"done": false, "due": {"lt": 20}}'],
+  order: [isText, 'name one field, as in "due"; `reverse` descends'],
+  limit: [(value) => Number.isInteger(value) && value > 0, 'use a whole number from 1'],
+  reverse: BOOLEAN, cursor: TEXT, from: TEXT, to: TEXT, prefix: TEXT, select: PATHS, sum: PATHS, min: PATHS, max: PATHS,
+};
+const OPERANDS = { __proto__: null, eq: SCALAR, ne: SCALAR, lt: SCALAR, le: SCALAR, gt: SCALAR, ge: SCALAR, prefix: TEXT, in: CHOICES, exists: BOOLEAN };
+const RANGES = { lt: (a, b) => a < b, le: (a, b) => a <= b, gt: (a, b) => a > b, ge: (a, b) => a >= b, prefix: (a, b) => a.startsWith(b) };
+
+export class Query {
+  // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of `ne` and `exists`.
+  #fields;
+  // The same for each branch of `or`, and the number of values of each condition in them.
+  #branches = [];
+  #branchSizes = [];
+  #order;
+  #keys;
+  #after;
+  // A dot if the first page descended. Rows then stand at their greatest term, also on the way back.
+  #mark;
+
+  // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its `collection`.
+  constructor(query = {}, collection) {
+    check(isObject(query), 'query', 'use an object, such as {"where": {"done": false}, "limit": 20}');
+    for (const [name, value] of Object.entries(query)) {
+      check(MEMBERS[name], name, 'unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, select, sum, min and max');
+      check(value == null || MEMBERS[name][0](value), name, MEMBERS[name][1]);
+    }
+
+    const { where, order, reverse, limit, cursor, from, to, prefix } = query;
+    // All matches lie in this range of keys.
+    this.range = rangeOf(query);
+    this.#fields = this.#conjunction(where ?? {}, 'where');
+    const ranged = [...this.#fields.values()].filter(({ isRanged }) => isRanged);
+    this.#order = order != null ? order !== KEY && fieldOf(this.#fields, order, 'order') : ranged.length === 1 && ranged[0];
+    this.reverse = reverse;
+    // No text has the byte 255.
+    this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
+    this.#after = cursor && positionOf(cursor, this.#order ? 4 : 2);
+    this.#mark = (this.#after ? this.#after[3]?.[0] === '.' : reverse) ? '.' : '';
+    const fits = this.#after && (this.#order ? this.#after[3] === this.#mark + this.#order.text : !collection || this.#after[0] === utf8(collection));
+    if (cursor != null && !fits) throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
+    this.limit = limit;
+    // The top-level fields that `match` reads.
+    this.fields = [this.#fields, ...this.#branches].flatMap((fields) => [...fields.values()]).map(({ path }) => utf8(path[0])).sort();
+
+    this.select = listOf(query.select).map((text) => namesOf(text, 'select'));
+    check(this.select.length <= 32, 'select', 'too many fields; name at most 32');
+    this.aggregates = ['sum', 'min', 'max'].flatMap((name) => listOf(query[name]).map((text) => ({ name, text, path: namesOf(text, name) })));
+    for (const [at, { name, text }] of this.aggregates.entries()) {
+      check(at < 8, name, 'too many aggregates; ask for at most 8 in one query');
+      check(text !== KEY, name, 'the key is not a field; for the first or last key, use `limit` and `reverse`');
+      check(!query.select, name, 'aggregates return no rows; remove `select`');
+    }
+  }
+
+  compare = (a, b) => (this.reverse ? -1 : 1) * compare(a.position, b.position);
+
+  // Returns the row's `position` and `key` if it is among the results.
+  match(collection, key, reading) {
+    const [from, to, prefix] = this.#keys;
+    const bytes = utf8(key);
+    if (bytes < from || bytes >= to || !bytes.startsWith(prefix) || !reading?.view.length) return;
+
+    const position = [utf8(collection), bytes];
+    const holds = (fields) => this.#holds(fields, key, reading.view, position);
+    if (!holds(this.#fields) || (this.#branches.length > 0 && !this.#branches.some(holds))) return;
+    if (!this.#after || compare(position, this.#after) >= 0 === !this.reverse) return { position, key };
+  }
+
+  // Returns whether a row meets all conditions on `fields`. The order field among them completes `position`.
+  #holds(fields, key, view, position) {
+    for (const field of fields.values()) {
+      const { path, comparisons, ne, exists } = field;
+      const values = field.text === KEY ? [key] : valuesAt(view, path);
+      if (exists === (values.length === 0)) return;
+      let first;
+      for (const value of values.some(Array.isArray) ? values.flat() : values) {
+        const term = termOf(value);
+        if (!term) continue;
+        if (term === ne) return;
+        if (comparisons.every((admits) => admits(term)) && (!first || (this.#mark ? term > first : term < first))) first = term;
+      }
+      if (!first && (comparisons.length > 0 || field === this.#order)) return;
+      if (field === this.#order) position.push(sortKey(first), this.#mark + field.text);
+    }
+    return true;
+  }
+
+  // Returns the cursor between a match and the next one.
+  cursor({ position: [collection, key, ...rest] }) {
+    return cursorOf([collection, this.reverse ? key : `${key}\0`, ...rest]);
+  }
+
+  // Returns whether a key from `low` up to `high` may match, and come before the match `bound`.
+  reaches(low, high, bound) {
+    const [from, to, prefix] = this.#keys;
+    const ends = this.#order ? [] : [this.#after?.[1], bound?.position[1]];
+    const [least, greatest] = this.reverse ? ends.reverse() : ends;
+    return !(high <= from || high <= prefix || high <= least || low >= to || low > `${prefix}\xff` || low > greatest);
+  }
+
+  // Returns the fields of `where`, or of one of its branches.
+  #conjunction(where, place, isBranch) {
+    check(isObject(where), place, MEMBERS.where[1]);
+    const fields = new Map();
+    let count = 0;
+    for (const [path, tests] of Object.entries(where)) {
+      const at = `${place}.${path}`;
+      if (path === 'or' && Array.isArray(tests)) {
+        check(!isBranch, at, 'a query has one `or`; use `in`, or list each combination as a branch');
+        check(tests.length, at, 'no branch; list some, as in [{"done": true}, {"due": 5}]');
+        this.#branches = [...tests].map((branch, index) => this.#conjunction(branch, `${at}.${index}`, true));
+        const sizes = this.#branchSizes;
+        check(sizes.length <= 32 && sizes.reduce((sum, size) => sum + size) <= 100, at, 'use at most 32 conditions and 100 values in all branches');
+      } else count += this.#add(fieldOf(fields, path, at), tests, at, isBranch);
+    }
+    check(!isBranch || count, place, 'the branch matches every row; give it a condition');
+    check(!isBranch || !fields.has(KEY), place, 'a branch cannot test the key; put that condition beside `or`');
+    check(count <= 16, place, 'too many conditions; use at most 16');
+    return fields;
+  }
+
+  // Adds the conditions on one field, and returns their number.
+  #add(field, tests, place, isBranch) {
+    check(isObject(tests) || isScalar(tests), place, SCALAR[1]);
+    tests = Object.entries(isObject(tests) ? tests : { eq: tests });
+    check(tests.length, place, `no operator; use ${OPERATORS}`);
+
+    for (const [name, operand] of tests) {
+      const at = `${place}.${name}`;
+      check(OPERANDS[name], at, `unknown operator; use ${OPERATORS}, or name a nested field as in \`customer.city\``);
+      check(OPERANDS[name][0](operand), at, OPERANDS[name][1]);
+      const terms = new Set([operand].flat().map(termOf));
+      if (isBranch) this.#branchSizes.push(terms.size);
+      else check(terms.size <= 100, at, 'too many values; ask for at most 100 in one query');
+      for (const { length } of terms) check(length <= 4097, at, `the text has ${length - 1} bytes; use \`prefix\` with at most 4096`);
+
+      const [[bound], range] = [terms, RANGES[name]];
+      if (name === 'exists') field.exists = operand;
+      else if (name === 'ne') field.ne = bound;
+      else field.comparisons.push((term) => (range ? term[0] === bound[0] && range(term, bound) : terms.has(term)));
+      field.isRanged ||= range && field.text !== KEY;
+
+      const keys = field.text === KEY && name !== 'ne' && [operand].flat().filter(isText).map(utf8).sort();
+      if (!keys.length) continue;
+      const end = name[0] === 'g' ? '\xff' : keys.at(-1) + (name === 'lt' ? '' : '\0');
+      this.range = overlap(this.range, name === 'prefix' ? rangeOf({ prefix: operand }) : [name[0] === 'l' ? '' : keys[0], end]);
+    }
+    return tests.length;
+  }
+}
+
+function fieldOf(fields, text, place) {
+  if (!fields.has(text)) fields.set(text, { text: utf8(text), path: namesOf(text, place), comparisons: [] });
+  return fields.get(text);
+}
+
+function namesOf(text, place) {
+  check(utf8(text).length <= 256, place, 'the path is too long; use at most 256 bytes');
+  check(/^([^\\]|\\[.,\\])*$/.test(text), place, 'unknown escape; write `\\\\` for a backslash and `\\.` for a dot');
+  check(/^([^\\,]|\\.)*$/.test(text), place, 'name one field; write a comma within a name as `\\,`');
+  const names = text.match(/([^.\\]|\\.)+/g);
+  check(names?.join('.') === text, place, 'a field has no name; write a path as `customer.city`, and a dot within a name as `\\.`');
+  check(names.length <= 16, place, 'the path is too deep; use at most 16 fields');
+  return names.map((name) => name.replace(/\\(.)/g, '$1'));
+}
+
+export function check(isValid, place, reason) {
+  if (!isValid) throw new ShoalError('bad_query', `bad query at \`${place}\`: ${reason}`, { place });
+}

@@ -1,0 +1,32 @@
+// Lets the reads of all tabs show this browser's writes after a move to another region.
+//
+// Shape: the leading tab notes when each region last took writes. The other regions are then read at the level `each`, until that
+// time is *settled* for a keyspace. A cluster with one region leaves this empty. Source: docs/design/regions.md#clients.
+
+import { ShoalError } from '../errors.js';
+
+// Anti-entropy has delivered a write by then, unless a region is away.
+export const KEEP_MS = 600_000;
+
+// Whether a read may have this error only because of the level `each`.
+export const isTooHigh = (error) => ['unavailable', 'needs_index', 'bad_query'].includes(error?.code);
+export const staleError = () => new ShoalError('stale', 'this region may lack some writes of this client; repeat the call to read without them');
+
+// Resolves to the result of `readAtEach` if `region` may lack writes, and else to nothing. If that read is impossible, it fails with
+// `stale` once. `written` and `settled` return a record that all tabs share, after adding their argument to it.
+export async function readAgain({ written, settled }, keyspace, region, readAtEach) {
+  const doubted = Object.entries(written()).filter(([other, at]) => other !== region && settled()[[keyspace, other]] !== at);
+  const settle = (before) => {
+    for (const [other, at] of doubted) if (at < before) settled({ [[keyspace, other]]: at });
+  };
+  if (doubted.length === 0) return;
+  try {
+    const result = await readAtEach();
+    settle(Date.now() - KEEP_MS);
+    return result;
+  } catch (error) {
+    if (!isTooHigh(error)) throw error;
+    settle(Infinity);
+    throw staleError();
+  }
+}

@@ -1,0 +1,190 @@
+// The store of a browser's replica: IndexedDB, or memory if the tabs of a page cannot share a database.
+//
+// Shape: the replica's three tables, and the *inbox* with the writes of tabs that do not lead. The leading tab
+// takes them over. One transaction adds a write to the outbox and removes it from the inbox, so a crash neither
+// loses nor doubles it. The *witness* is stored outside of the database. It shows whether the database is an older
+// copy (docs/decisions/0024).
+// Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit adds the fence of
+// its own term and deletes it again, so it fails if the fence exists.
+// Invariant: no write waits for a callback, because a tab that stands still would then block all others.
+
+import { ShoalError, within } from '../errors.js';
+
+const TABLES = ['state', 'outbox', 'meta'];
+const INBOX = 'inbox';
+// Pages that one request reads. Each result is copied in one task.
+const SLICE_PAGES = 64;
+const OPEN_MS = 30_000;
+const BLOCKED = 'the stored data does not open: close the other tabs';
+
+const fence = (term) => -1 - term;
+// Only where the replica is stored, too. In Node.js, access to `localStorage` may print a warning.
+const local = () => globalThis.indexedDB && globalThis.localStorage;
+
+// Pages that are not secure have neither locks nor channels. There, two tabs with a common store would continue the
+// same session and lose each other's writes.
+const canShare = () => globalThis.indexedDB && globalThis.navigator?.locks && globalThis.BroadcastChannel;
+
+export async function openStore(name) {
+  if (!canShare()) return new MemoryStore();
+  try {
+    return new BrowserStore(name, await within(OPEN_MS, BLOCKED, () => open(name)));
+  } catch (error) {
+    if (error.code === 'timeout') throw error;
+    if (error.name === 'VersionError') throw new ShoalError('store_newer', 'a newer version of this page has changed the store: reload');
+    return new MemoryStore(); // Private windows of some browsers refuse.
+  }
+}
+
+// Stores a small text outside of the database; without `text`, deletes it. Returns whether that worked: some
+// browsers are full, or do not allow it.
+export function remember(name, text) {
+  try {
+    text ? local().setItem(name, text) : local().removeItem(name);
+    return true;
+  } catch {}
+}
+
+export function recall(name) {
+  try {
+    return local().getItem(name);
+  } catch {}
+}
+
+class BrowserStore {
+  isLasting = true;
+
+  constructor(name, database) {
+    this.name = name;
+    this.database = database;
+    // Another tab is about to delete the database.
+    database.onversionchange = () => database.close();
+    // The browser has deleted the database, because the person wanted that or space was short.
+    database.onclose = () => this.onlost?.();
+  }
+
+  // Returns all records, as one transaction sees them.
+  async records() {
+    const [keys] = await this.#transact(['state'], 'readonly', (table) => [table('state').getAllKeys()]);
+    // Numbers sort before all bytes, and arrays after them.
+    const bounds = [0, ...keys.filter((_, at) => at % SLICE_PAGES === 0), []];
+    const slices = [['outbox'], ['meta'], ...bounds.slice(1).map((high, at) => ['state', IDBKeyRange.bound(bounds[at], high, false, true)])];
+    // Browsers copy a result when it is first used.
+    const copied = (request) => Object.assign(request, { onsuccess: () => request.result });
+    const read = (table) => slices.flatMap(([name, range]) => [table(name).getAllKeys(range), copied(table(name).getAll(range))]);
+    const found = await this.#transact(TABLES, 'readonly', read);
+    return slices.flatMap(([name], index) => found[2 * index].map((key, at) => [name, new Uint8Array(key), found[2 * index + 1][at]]));
+  }
+
+  // Writes records, and removes the writes in `taken` from the inbox, in one transaction. Fails with `deposed` if the
+  // term was ended.
+  commit(term, records, taken) {
+    return this.#transact([...TABLES, INBOX], 'readwrite', (table) => {
+      table(INBOX).add(0, fence(term));
+      for (const [name, key, value] of records) value === undefined ? table(name).delete(key) : table(name).put(value, key);
+      for (const key of [fence(term), ...taken]) table(INBOX).delete(key);
+    });
+  }
+
+  // Returns the current term.
+  async term() {
+    const read = () => this.#transact([INBOX], 'readonly', (table) => [table(INBOX).count(IDBKeyRange.upperBound(fence(0)))]);
+    const [count] = await within(OPEN_MS, BLOCKED, read);
+    return count;
+  }
+
+  // Ends a term: its leading tab can commit nothing more.
+  endTerm(term) {
+    return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).put(0, fence(term))]);
+  }
+
+  // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it; that fails if `term` was ended.
+  post(record, key, term) {
+    return this.#transact([INBOX], 'readwrite', (table) => {
+      if (key) table(INBOX).add(0, fence(term)), table(INBOX).delete(fence(term));
+      record ? table(INBOX).put(record, key) : table(INBOX).delete(key);
+    });
+  }
+
+  // Returns the writes in the inbox after a key, with their keys.
+  async posted(after) {
+    const range = IDBKeyRange.lowerBound(after, true);
+    const [keys, writes] = await this.#transact([INBOX], 'readonly', (table) => [table(INBOX).getAllKeys(range), table(INBOX).getAll(range)]);
+    return keys.map((key, at) => [key, writes[at]]);
+  }
+
+  witness() {
+    const kept = recall(this.name);
+    return kept ? Uint8Array.from(atob(kept), (character) => character.charCodeAt(0)) : undefined;
+  }
+
+  // Stores the witness and returns whether that worked. If not, deletes the old one, which would be wrong now.
+  keep(witness) {
+    return remember(this.name, btoa(String.fromCharCode(...witness))) || void remember(this.name);
+  }
+
+  // Returns the number of writes in the inbox, and with `isAll` also those in the outbox.
+  async waiting(isAll) {
+    const tables = isAll ? [INBOX, 'outbox'] : [INBOX];
+    const counts = await this.#transact(tables, 'readonly', (table) => tables.map((name) => table(name).count(IDBKeyRange.lowerBound(0))));
+    return counts.reduce((sum, count) => sum + count);
+  }
+
+  close() {
+    this.database.close();
+  }
+
+  async wipe() {
+    this.close();
+    for (const name of [this.name, `${this.name}/files`]) {
+      await done(indexedDB.deleteDatabase(name));
+      remember(name);
+    }
+  }
+
+  // Runs one transaction, and returns the results of the requests that `request` returns. Fails with `storage`.
+  #transact(tables, mode, request) {
+    return new Promise((resolve, reject) => {
+      const transaction = this.database.transaction(tables, mode, { durability: 'strict' });
+      const requests = request((name) => transaction.objectStore(name));
+      transaction.oncomplete = () => resolve(requests?.map(({ result }) => result));
+      // The error of a request comes first. That of its transaction may not name the cause.
+      transaction.onerror = transaction.onabort = ({ target }) => reject(target.error?.name === 'ConstraintError' ? target.error : transaction.error);
+      // Not for reads: Chromium would report their end before it has delivered large values.
+      if (mode === 'readwrite') transaction.commit();
+    }).catch((error) => {
+      throw new ShoalError(error?.name === 'ConstraintError' ? 'deposed' : 'storage', `the browser's storage fails: ${error}`);
+    });
+  }
+}
+
+export class MemoryStore {
+  isLasting = false;
+  async records() { return []; }
+  async commit() {}
+  #inbox = [];
+  #last = 0;
+  async post(record, key) { if (!key) this.#inbox.push([++this.#last, record]); }
+  async posted() { return this.#inbox.splice(0); }
+  witness() { return undefined; }
+  keep() { return true; }
+  async waiting() { return 0; }
+  close() {}
+  async wipe() {}
+}
+
+function open(name) {
+  const request = indexedDB.open(name, 1);
+  request.onupgradeneeded = () => {
+    for (const table of TABLES) request.result.createObjectStore(table);
+    request.result.createObjectStore(INBOX, { autoIncrement: true });
+  };
+  return done(request);
+}
+
+function done(request) {
+  return new Promise((resolve, reject) => {
+    request.onsuccess = () => resolve(request.result);
+    request.onerror = () => reject(request.error);
+  });
+}
