@@ -6,8 +6,8 @@
 import { ShoalError } from './errors.js';
 import { transportOf } from './http/transport.js';
 import { Observable } from './observable.js';
+import { pageWrites } from './replica/own-writes.js';
 import { Client } from './server.js';
-import { pageWrites } from './server/own-writes.js';
 import { stringify } from './values/json.js';
 
 const REFRESH_MS = 1000;

@@ -5,7 +5,7 @@ import { after, test } from 'node:test';
 import { add, addToSet, removeFromSet } from 'shoal-client';
 import { sandbox } from 'shoal-client/testing';
 import { parseWithDigits } from '../src/values/digits.js';
-import { aggregate } from '../src/http/requests.js';
+import { aggregate } from '../src/http/queries.js';
 
 const { replicas: [ada, ben], close } = await sandbox();
 after(close);

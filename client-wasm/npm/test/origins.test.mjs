@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { originsOf } from '../src/http/requests.js';
+import { originsOf } from '../src/http/urls.js';
 
 test("a cluster's URL names all its nodes, and only those on this machine go without TLS", () => {
   assert.deepEqual(originsOf('shoal://127.0.0.1:7401,localhost,[::1]/?ca=sha256:00'), ['http://127.0.0.1:7401', 'http://localhost:7400', 'http://[::1]:7400']);

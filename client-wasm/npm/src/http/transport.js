@@ -32,14 +32,29 @@ export const PAUSE_MS_MAX = 1000;
 const SETTINGS_MS = 60_000;
 // A page asks a node last for this long after a failure.
 const AVOID_MS = 60_000;
+// A transport that fails fast gives each attempt this time. It is longer than the default deadline of a node.
+const FAST_ATTEMPT_MS = 15_000;
+// It adds up to this time to the delay of a rate quota.
+const JITTER_MS = 100;
 
 const transports = new WeakMap();
+const fastTransports = new WeakMap();
 
 // Returns the transport with the nodes, the token, the routes and the end of a browser's client.
 export function transportOf(db) {
   if (db.http.urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no JSON API, and no consistent keyspaces');
   if (!transports.has(db)) transports.set(db, new Transport(db.http, () => new PageRoutes(db.http)));
   return transports.get(db);
+}
+
+// Returns the transport for the queries and groups of a browser's client, which has this `http`.
+// It fails fast, because a page that cannot reach its nodes should say so at once, and go on with its replica.
+export function fastTransportOf(http) {
+  if (!fastTransports.has(http)) {
+    const options = { token: http.token, check: http.check, timeoutMs: FAST_ATTEMPT_MS / ATTEMPT_PART, failsFast: true };
+    fastTransports.set(http, new Transport(options, () => new PageRoutes(http)));
+  }
+  return fastTransports.get(http);
 }
 
 export class Transport {
@@ -51,6 +66,7 @@ export class Transport {
   #stamp = 0;
 
   // `check` throws if no call may begin now, and `closed` is a signal. `token`, `timeoutMs`, `level` and `fetch` are those of `Client`.
+  // With `failsFast`, a request ends when each node has failed once, unless one has named a delay. Nodes then use their default deadline.
   constructor(options, routesOf) {
     this.#options = options;
     this.timeoutMs = checkTimeout(options.timeoutMs ?? 10_000);
@@ -149,6 +165,7 @@ export class Transport {
 
   async #repeat(request, call, state) {
     const { failed } = state;
+    const { failsFast } = this.#options;
     const route = await this.routes.locate(request, call);
     const skipped = [];
     while (skipped.length < request.skip % route.count) skipped.push(route.choose(skipped));
@@ -165,9 +182,19 @@ export class Transport {
       if (error === undefined) return this.routes.served(node, [...skipped, ...failed]), result;
       if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
 
+      // A node that enforces a rate quota has not failed. So it is not passed over, and gets the next attempt, too.
+      if (failsFast && error.problem?.quota === 'rate') {
+        await waitForQuota(error, call);
+        continue;
+      }
+
       failed.push(node);
       if (!mayGoOn(error, failed, route) || (request.canFallBack && error.code === 'unavailable')) throw error;
+      if (failsFast && error.code === 'no_token') throw error;
       this.routes.failed(node, error, request);
+      if (error.problem?.code) state.refusal = error;
+      if (failsFast) checkRound(state, route);
+
       const ms = pauseAfter(error, failed, route);
       if ((state.mayBeStored && request.repeat === 'counts_again') || ms >= call.leftMs) throw error;
       if (ms > 0) await sleep(ms, call.signal);
@@ -191,8 +218,9 @@ export class Transport {
       await this.#probe(node, call, ms);
       ms = call.leftMs;
     }
+    const setsDeadline = !this.#options.failsFast && /^(data|query|batch|transaction)\b/.test(path);
     const usual = {
-      timeout_ms: /^(data|query|batch|transaction)\b/.test(path) ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
+      timeout_ms: setsDeadline ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
       level: /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path) ? this.#options.level : null,
     };
     const url = urlOf(node, request, usual);
@@ -230,6 +258,7 @@ class PageRoutes {
   async locate({ keyspaces = [] }, call) {
     const routeOf = (keyspace) => call.wait('the regions of the keyspace', (signal) => this.#http.routeOf?.(keyspace, signal) ?? this.urls);
     const [first = this.urls, ...others] = await Promise.all(keyspaces.map(routeOf));
+    if (this.urls.length === 0) throw new ShoalError('offline', 'the sandbox has no JSON API');
     const urls = first.filter((url) => others.every((route) => route.includes(url)));
     if (urls.length === 0) throw new ShoalError('wrong_region', `none of the client's \`nodes\` may serve ${keyspaces.join(' and ')}`);
 
@@ -299,6 +328,23 @@ export function pauseAfter(error, failed, { count }) {
   const rounds = Math.floor(failed.length / count);
   const named = error.code === 'no_token' ? PAUSE_MS_MAX : error.problem?.retry_after_ms;
   return Math.max(rounds && Math.random() * Math.min(PAUSE_FIRST_MS * 2 ** rounds, PAUSE_MS_MAX), named ?? 0);
+}
+
+// Waits for the delay that a rate quota names. Throws `error` if the call would end before that.
+async function waitForQuota(error, call) {
+  // Clients that were refused together should not return together.
+  const ms = error.problem.retry_after_ms + JITTER_MS * Math.random();
+  const isInTime = ms < call.leftMs;
+  if (!isInTime) throw error;
+  await sleep(ms, call.signal);
+}
+
+// Ends a request that fails fast, once each node has failed. `refusal` is the latest error that a node has sent.
+function checkRound({ failed, refusal }, route) {
+  if (failed.length < route.count) return;
+  if (!refusal) throw new ShoalError('offline', 'no node responds');
+  // The refusal of one node says more than the silence of a later one. If it names a delay, waiting helps.
+  if (refusal.problem.retry_after_ms === undefined) throw refusal;
 }
 
 // Returns the first item whose list of costs is the least.

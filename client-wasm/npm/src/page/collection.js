@@ -1,7 +1,7 @@
 // A collection: its state, its queries, its feed of changes, and its typed handles.
 
 import { ShoalError } from '../errors.js';
-import { aggregate, find } from '../http/requests.js';
+import { aggregate, find } from '../http/queries.js';
 import { Observable, nextTask } from '../observable.js';
 import { Live, liveTotals, select, totalsOf } from '../query/live.js';
 import { Query, check } from '../query/query.js';

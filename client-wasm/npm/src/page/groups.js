@@ -1,12 +1,10 @@
 // The user and the user's groups, by the JSON API. Both are stored for starts without a network.
 //
-// Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts once.
 // Source: docs/browser.md. Types and their documentation: index.d.ts.
 
 import { ShoalError } from '../errors.js';
-import { pathOf } from '../http/requests.js';
+import { only } from '../http/call.js';
 import { Variable } from '../observable.js';
-import { randomHex } from '../values/json.js';
 
 const REFRESH_MS = 60_000;
 const RETRY_MS = 3000;
@@ -14,8 +12,8 @@ const RETRY_MS = 3000;
 const SOON_MS = 50;
 
 // Returns `groups`, and `refresh`, to be called when the stored answers may be outdated. `client` has `shoal`, `hasUser`,
-// `call(path, method, body, headers)`, `save(values)` and `announce()`, which tells all tabs of a change.
-export function groupsOf({ shoal, hasUser, call, save, announce }) {
+// `requests` (a `MemberGroups`), `save(values)` and `announce()`, which tells all tabs of a change.
+export function groupsOf({ shoal, hasUser, requests, save, announce }) {
   const mine = new Variable(shoal);
   // Numbers of the last list that was asked for, and of the one that shows.
   let [asked, shown, isUsed, timer] = [0, 0];
@@ -30,10 +28,10 @@ export function groupsOf({ shoal, hasUser, call, save, announce }) {
   const load = async () => {
     refresh(REFRESH_MS);
     try {
-      if (!shoal.status.user) save({ user: (await call('me')).user });
+      if (!shoal.status.user) save({ user: (await requests.me()).user });
       if (!isUsed) return;
       const number = ++asked;
-      const { groups, unavailable } = await call('groups');
+      const { groups, unavailable } = await requests.memberships();
       if (number < shown) return;
       shown = number;
       show([...groups, ...(mine.value ?? []).filter(({ id }) => unavailable.includes(id))]);
@@ -43,11 +41,18 @@ export function groupsOf({ shoal, hasUser, call, save, announce }) {
     }
   };
 
-  const change = async (method, body, ...path) => {
-    const send = (headers) => call(pathOf('groups', ...path), method, body, headers);
-    const result = await send({ 'shoal-idempotency-key': `${randomHex().slice(16)}:${Date.now()}000` })
-      .catch((error) => (error.code === 'idempotency_key_refused' ? send() : Promise.reject(error)))
-      .finally(announce);
+  // Resolves to the result of a change that was sent, once `mine` shows its effect.
+  const change = async (sent) => {
+    let result;
+    try {
+      result = await sent;
+    } catch (error) {
+      // After a lost attempt, the transport reports `unknown`. A page gets the reason, such as `offline`, and sees the outcome in `mine`.
+      throw error.code === 'unknown' && error.cause ? error.cause : error;
+    } finally {
+      // Even a change that has failed may be stored.
+      announce();
+    }
     isUsed = true;
     await load();
     return result;
@@ -59,25 +64,25 @@ export function groupsOf({ shoal, hasUser, call, save, announce }) {
       isUsed = true;
       return mine;
     },
-    create: (kind) => change('POST', { kind, nonce: randomHex() }).catch((error) => {
+    create: (kind) => change(requests.createGroup(kind)).catch((error) => {
       throw error.code === 'forbidden' ? new ShoalError(error.code, `${error.message}: \`${kind}\``, error.problem) : error;
     }),
     async invite(group, options) {
-      const { id, secret } = await change('POST', { ...options, secret: randomHex() }, group, 'invitations');
-      return { id, code: `${group}.${secret}` };
+      const { role, email, expires_in: expiresIn } = only(options, 'role email expires_in', '');
+      return change(requests.invite(group, role, { email, expiresIn }));
     },
     async accept(code) {
       const [, group, secret] = /^(\w+)\.(\w+)$/.exec(code) ?? [];
       if (!group) throw new ShoalError('bad_request', '`accept` takes the `code` that `invite` returns, without the rest of a link');
-      return change('POST', { secret }, group, 'members');
+      return change(requests.accept(group, secret));
     },
-    show: async (group) => call(pathOf('groups', group)),
-    setRole: (group, user, role) => change('PUT', { role }, group, 'members', user),
-    remove: (group, user) => change('DELETE', undefined, group, 'members', user),
+    show: (group) => requests.showGroup(group),
+    setRole: (group, user, role) => change(requests.addMember(group, user, role)),
+    remove: (group, user) => change(requests.removeMember(group, user)),
     leave: (group) => groups.remove(group, 'me'),
-    withdraw: (group, invitation) => change('DELETE', undefined, group, 'invitations', invitation),
-    publish: (group, isPublic = true) => change('PATCH', { public: isPublic }, group),
-    delete: (group) => change('DELETE', undefined, group),
+    withdraw: (group, invitation) => change(requests.withdraw(group, invitation)),
+    publish: (group, isPublic = true) => change(requests.publish(group, isPublic)),
+    delete: (group) => change(requests.deleteGroup(group)),
   };
   return { groups, mine, refresh };
 }

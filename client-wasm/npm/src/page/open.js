@@ -3,7 +3,7 @@
 // Invariant: the name of the store follows from `name` and the account alone, so opening needs neither a node nor a token.
 
 import { ShoalError } from '../errors.js';
-import { originsOf } from '../http/requests.js';
+import { originsOf } from '../http/urls.js';
 import { load } from '../module.js';
 import { levelNumber } from '../replica/regions.js';
 import { MemoryStore, openStore } from '../replica/store.js';

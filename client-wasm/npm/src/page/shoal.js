@@ -6,16 +6,19 @@
 
 import { Engine } from '../engine.js';
 import { ShoalError, within } from '../errors.js';
-import { pathOf, request } from '../http/requests.js';
+import { MemberGroups } from '../http/groups.js';
+import { fastTransportOf } from '../http/transport.js';
+import { pathOf } from '../http/urls.js';
 import { Observable, closed, nextTask, notifyNow } from '../observable.js';
 import { hull, keptRange } from '../query/range.js';
 import { Leader, TAB_PROTOCOL } from '../replica/leader.js';
 import { addresses, isSameCluster } from '../replica/link.js';
-import { readAgain } from '../replica/own-writes.js';
+import { pageWrites, readAgain } from '../replica/own-writes.js';
 import { levelNumber, router } from '../replica/regions.js';
 import { recall, remember } from '../replica/store.js';
 import { Tabs } from '../replica/tabs.js';
 import { exactAt, memberAt, withDigits } from '../values/digits.js';
+import { stringify } from '../values/json.js';
 import { NOTHING, Reading } from '../values/views.js';
 import { Collection } from './collection.js';
 import { Documents } from './documents.js';
@@ -71,6 +74,7 @@ export class Shoal extends Observable {
   #obstacle;
   #canLead = true;
   #groups;
+  #groupRequests;
   #offeredAt = -Infinity;
   // Whether this tab has tried to give the leading one a token, since that last had one.
   #hasOffered;
@@ -96,10 +100,11 @@ export class Shoal extends Observable {
     this.http = { urls: [], token: options.token, check, closed: this.#closed.signal, own: this.#own, onWrite };
     this.http.routeOf = router(this.http, this.#saved, options.failover);
     this.outbox = new Outbox(this, (text) => this.#write({ what: 'retry', text }), (entry) => this.#tabs?.say({ type: 'discard', entry }));
+    this.#groupRequests = new MemberGroups(fastTransportOf(this.http));
     this.#groups = groupsOf({
       shoal: this,
       hasUser: options.hasUser,
-      call: async (path, ...about) => (check(), request(this.http, path, undefined, ...about)),
+      requests: this.#groupRequests,
       save: (values) => this.#save(values),
       announce: () => void this.#request('regroup').catch(() => {}),
     });
@@ -301,7 +306,7 @@ export class Shoal extends Observable {
     for (const flush of this.flushers) flush();
     await this.until(() => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online', signal);
     this.#save();
-    if (this.#options.hasUser && !('user' in this.#saved)) this.#save({ user: (await request(this.http, 'me', signal)).user });
+    if (this.#options.hasUser && !('user' in this.#saved)) this.#save({ user: (await this.#groupRequests.me({ signal })).user });
   }
 
   // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.
@@ -381,12 +386,11 @@ export class Shoal extends Observable {
       this.http.check();
       if (this.#options.query) return await this.#options.query(keyspace, collection, query);
       const path = pathOf('query', keyspace, ...(collection ? [collection] : []));
-      // The region is that of the response, because a request can move before the connection does.
-      let region;
-      const http = { ...this.http, route: await this.http.routeOf(keyspace, signal), onServed: (url, name) => ((http.route = [url]), (region = name)) };
-      const ask = (level) => request(http, path + (level ? `?level=${level}` : ''), signal, 'POST', query);
-      const near = await ask(level);
-      return (await readAgain(this.#own, keyspace, region, () => ask('each'))) ?? near;
+      const transport = fastTransportOf(this.http);
+      // The guard reads again if the region of the response may lack this browser's writes.
+      const { guard } = pageWrites(this.http);
+      const request = { method: 'POST', path, parameters: { level }, body: stringify(query), keyspaces: [keyspace], guard, read: (page) => page };
+      return await transport.request(request, transport.begin({ signal }));
     } catch (error) {
       throw error?.code === 'offline' ? offline : error;
     }

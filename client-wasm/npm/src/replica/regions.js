@@ -4,7 +4,9 @@
 // serves it, and returns home after a healthy minute. Source: docs/design/regions.md#clients
 
 import { ShoalError } from '../errors.js';
-import { originsOf, pathOf, request } from '../http/requests.js';
+import { Call } from '../http/call.js';
+import { fastTransportOf } from '../http/transport.js';
+import { originsOf, pathOf } from '../http/urls.js';
 import { addresses, dial, discover } from './link.js';
 
 const LEVELS = [undefined, 'local', 'global', 'each'];
@@ -28,7 +30,10 @@ export function levelNumber(level) {
 export function router(http, saved, failover) {
   const known = new Map();
   const lookUp = async (keyspace, signal) => {
-    const settings = await request(http, pathOf('keyspaces', keyspace), signal);
+    const transport = fastTransportOf(http);
+    // Not `transport.begin`, which refuses while the replica is offline. A lock is renewed even then.
+    const call = new Call(transport.timeoutMs, signal);
+    const settings = await transport.request({ method: 'GET', path: pathOf('keyspaces', keyspace) }, call);
     known.set(keyspace, { ...settings, until: performance.now() + SETTINGS_MS });
     return settings;
   };

@@ -5,7 +5,7 @@
 // A cluster without regions leaves this empty. Source: docs/design/regions.md#clients.
 
 import { errorOf, keyspaceOf } from '../http/transport.js';
-import { KEEP_MS, isTooHigh, readAgain, staleError } from '../replica/own-writes.js';
+import { KEEP_MS, isTooHigh, readAtEach, staleError } from '../replica/own-writes.js';
 import { stringify } from '../values/json.js';
 
 const KEYS_MAX = 10_000;
@@ -105,23 +105,4 @@ export class OwnWrites {
     if ([...this.#until].every(([other, until]) => other === region || until <= now)) return [];
     return [...this.#writes.values()].filter(({ at, until, regions }) => !regions.has(region) && now < until && prefixes.some((one) => at.startsWith(one)));
   }
-}
-
-// The same for a page, which shares the record of `replica/own-writes.js` with its replica and the other tabs. That record has no keys.
-export function pageWrites({ own, onWrite }) {
-  const nothing = () => {};
-  const note = (at, { acks }, region) => acks && region && onWrite(region);
-  const guard = async (request, node, send) => {
-    let region;
-    let result = await send({ ...request, read: (body, headers) => ((region = headers.get('shoal-region')), request.read(body, headers)) });
-    for (const keyspace of new Set(request.keyspaces)) await readAgain(own, keyspace, region, async () => (result = await readAtEach(request, send)));
-    return result;
-  };
-  return { note, guard, fetched: nothing, contextOf: nothing, forget: nothing };
-}
-
-async function readAtEach(request, send) {
-  const result = await send({ ...request, parameters: { ...request.parameters, level: 'each' } });
-  if (request.path === 'batch' && result.some(isTooHigh)) throw result.find(isTooHigh);
-  return result;
 }

@@ -6,8 +6,9 @@
 import { ShoalError } from '../errors.js';
 import { only, sleep } from '../http/call.js';
 import { Groups, responses } from '../http/groups.js';
-import { aggregate, pathOf } from '../http/requests.js';
+import { aggregate } from '../http/queries.js';
 import { PAUSE_MS_MAX, having, keyspaceOf } from '../http/transport.js';
+import { pathOf } from '../http/urls.js';
 import { PAGE_ROWS, Query } from '../query/query.js';
 import { isText, stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';

@@ -7,8 +7,8 @@
 
 import { ShoalError } from '../errors.js';
 import { Call } from '../http/call.js';
-import { originsOf } from '../http/requests.js';
 import { cheapest, countOf } from '../http/transport.js';
+import { originsOf } from '../http/urls.js';
 
 // Round trips that differ by less are equal, and the order of the URLs decides.
 const MARGIN_MS = 10;
