@@ -26,7 +26,8 @@ const BATCH_DOCUMENTS = 250;
 
 export async function large({ rounds, documents, changes }, median) {
   const counts = [Math.round(documents / 10), documents];
-  const [files, all] = [await clientFiles(), tasks(documents)];
+  const files = await clientFiles();
+  const all = tasks(documents);
   const site = await serve(files);
   const yjs = new Worker(new URL('large/yjs-server.mjs', import.meta.url), { workerData: { all, counts } });
   const [[yjsUrl], cluster] = await Promise.all([once(yjs, 'message'), Cluster.start()]);
@@ -75,7 +76,9 @@ function table(of, [few, many], files) {
 function tasks(count) {
   return Array.from({ length: count }, (_, number) => {
     const noise = createHash('sha512').update(String(number)).digest('hex');
-    const [title, notes, due] = [`Task ${noise.slice(32, 62)}`, noise.slice(58), (number * 2654435761) % 2 ** 32];
+    const title = `Task ${noise.slice(32, 62)}`;
+    const notes = noise.slice(58);
+    const due = (number * 2654435761) % 2 ** 32;
     return [noise.slice(0, 32), { title, notes, due, done: number % 3 === 0, owner: `user-${number % 97}`, tags: ['home', `t${number % 13}`] }];
   });
 }
@@ -113,7 +116,9 @@ async function measure(site, about) {
   try {
     const first = await visit(context, site, { ...about, isFirst: true, changes: 0 });
     const again = await visit(context, site, about);
-    const [memory, task, taskCpu] = ['memory', 'task', 'taskCpu'].map((name) => Math.max(first[name], again[name]));
+    const memory = Math.max(first.memory, again.memory);
+    const task = Math.max(first.task, again.task);
+    const taskCpu = Math.max(first.taskCpu, again.taskCpu);
     const { change, changeCpu } = again;
     return { sync: first.wall, syncCpu: first.cpu, reopen: again.wall, reopenCpu: again.cpu, memory, task, taskCpu, change, changeCpu };
   } finally {
@@ -134,7 +139,8 @@ async function visit(context, site, about) {
   const memory = (usedSize + backingStorageSize + (await page.evaluate(() => globalThis.wasmMemory?.buffer.byteLength ?? 0))) / 1e6;
   const changed = about.changes > 0 ? await traced(page, session, change, about) : shown;
   await page.close();
-  const [task, taskCpu] = ['task', 'taskCpu'].map((name) => Math.max(shown[name], changed[name]));
+  const task = Math.max(shown.task, changed.task);
+  const taskCpu = Math.max(shown.taskCpu, changed.taskCpu);
   return { wall: shown.result, cpu: shown.cpu, memory, task, taskCpu, change: changed.result, changeCpu: changed.cpu / about.changes };
 }
 
@@ -152,7 +158,8 @@ async function traced(page, session, run, about) {
 
   const { pid, tid, ts } = events.find(({ name }) => name === 'began');
   const own = events.filter((event) => event.name === 'RunTask' && event.pid === pid && event.tid === tid && event.ts > ts);
-  const [walls, cpus] = ['dur', 'tdur'].map((name) => own.map((event) => (event[name] ?? 0) / 1000));
+  const walls = own.map((event) => (event.dur ?? 0) / 1000);
+  const cpus = own.map((event) => (event.tdur ?? 0) / 1000);
   return { result, cpu: cpus.reduce((sum, cpu) => sum + cpu), task: Math.max(...walls), taskCpu: Math.max(...cpus) };
 }
 

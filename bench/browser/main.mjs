@@ -23,7 +23,10 @@ const { positionals, values } = parseArgs({
   },
 });
 values.documents ??= positionals[0] === 'large' ? 50_000 : 18_000;
-const [rounds, documents, changes, seconds] = ['rounds', 'documents', 'changes', 'seconds'].map((name) => Number(values[name]));
+const rounds = Number(values.rounds);
+const documents = Number(values.documents);
+const changes = Number(values.changes);
+const seconds = Number(values.seconds);
 const COMMANDS = { sizes, sync, operations, large: () => large({ rounds, documents, changes }, median) };
 
 // Returns documents of a task list, each with about 250 bytes of JSON.

@@ -65,7 +65,8 @@ export class Pouch {
 
   async operations() {
     await import('/pouchdb.js');
-    const [local, remote] = [new PouchDB('operations'), new PouchDB(`${location.origin}/db/operations`)];
+    const local = new PouchDB('operations');
+    const remote = new PouchDB(`${location.origin}/db/operations`);
     await remote.info();
     globalThis.operations = {
       keep: (key, value) => local.put({ _id: key, ...value }),

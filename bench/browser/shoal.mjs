@@ -53,7 +53,8 @@ export class Shoal {
   async operations() {
     const { open } = await import('/shoal/index.js');
     const shoal = open();
-    const [held, distant] = [await shoal.collection('app/held').loaded(), shoal.collection('app/distant', { keep: false })];
+    const held = await shoal.collection('app/held').loaded();
+    const distant = shoal.collection('app/distant', { keep: false });
     globalThis.operations = {
       keep: (key, value) => held.register(key).put(value),
       write: (key, value) => distant.register(key).put(value).acked,

@@ -48,7 +48,8 @@ export async function sizes() {
   for (const { name, entry, wasm, of } of CLIENTS) {
     const script = await bundle(entry);
     const module = wasm ? readFileSync(wasm) : Buffer.alloc(0);
-    const [small, smallModule] = [script, module].map((bytes) => (bytes.length === 0 ? 0 : brotliCompressSync(bytes).length));
+    const small = brotliCompressSync(script).length;
+    const smallModule = module.length === 0 ? 0 : brotliCompressSync(module).length;
     ours ??= small + smallModule;
     const all = small + smallModule;
     lines.push([name, version(of), script.length, module.length, small, smallModule, all, (all / ours).toFixed(2)]);

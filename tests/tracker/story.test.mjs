@@ -13,9 +13,19 @@ const TITLES = '.issues li a';
 const TEXT = '.cm-content';
 const REFUSED = '.refused q';
 
-const [adasNetwork, bensNetwork] = [await network(), await network()];
+const adasNetwork = await network();
+const bensNetwork = await network();
 const browsers = [];
-let cluster, site, service, url, project, stopped, ada, adaToo, ben, cy;
+let cluster;
+let site;
+let service;
+let url;
+let project;
+let stopped;
+let ada;
+let adaToo;
+let ben;
+let cy;
 
 after(async () => {
   service?.kill('SIGKILL');

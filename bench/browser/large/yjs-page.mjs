@@ -7,7 +7,8 @@ import * as Y from 'yjs';
 
 export async function show({ url, count, shape, isFirst }) {
   const doc = new Y.Doc();
-  const [tasks, store] = [doc.getMap('tasks'), new IndexeddbPersistence('tasks', doc)];
+  const tasks = doc.getMap('tasks');
+  const store = new IndexeddbPersistence('tasks', doc);
   // Connecting before the store is read would fetch everything again.
   await store.whenSynced;
   const connect = () => new Promise((done) => new WebsocketProvider(url, `${shape}-${count}`, doc, { disableBc: true }).once('sync', done));

@@ -42,7 +42,9 @@ function startDevice(screen) {
 }
 
 async function showList(screen, items) {
-  const [list, empty, form] = ['ul', '.empty', 'form'].map((part) => screen.querySelector(part));
+  const list = screen.querySelector('ul');
+  const empty = screen.querySelector('.empty');
+  const form = screen.querySelector('form');
   const insert = (name, amount, added) => items.insert({ name, amount, bought: false, added });
   empty.querySelector('button').onclick = () => EXAMPLES.forEach(([name, amount], at) => insert(name, amount, Date.now() + at));
   form.onsubmit = async (event) => {

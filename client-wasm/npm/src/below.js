@@ -58,7 +58,9 @@ class Subtree {
   constructor(db, path) {
     this.#address = /^([^/]+)\/(.+)$/s.exec(path)?.slice(1);
     if (!this.#address) throw new ShoalError('bad_request', `expected keyspace/collection, but got ${path}`);
-    [this.path, this.#db, this.#client] = [path, db, Client.of(db)];
+    this.path = path;
+    this.#db = db;
+    this.#client = Client.of(db);
     this.#changes = new Changes((signal) => this.#client.watch(this.#address, { below: true, initial: false, signal }));
   }
 
@@ -154,8 +156,11 @@ class LiveRows extends Observable {
 
   constructor(db, changes, find) {
     super();
-    [this.source, this.#changes, this.#find] = [db, changes, find];
-    const [listen, subscriptions] = [this.subscribe, new Set()];
+    this.source = db;
+    this.#changes = changes;
+    this.#find = find;
+    const listen = this.subscribe;
+    const subscriptions = new Set();
     this.subscribe = (listener) => {
       const end = listen(listener);
       subscriptions.add(listener);
@@ -188,7 +193,8 @@ class LiveRows extends Observable {
 
   async #run(signal) {
     const changes = this.#changes;
-    for (let seen, failuresCount = 0; !signal.aborted; await pause(failuresCount, signal)) {
+    let seen;
+    for (let failuresCount = 0; !signal.aborted; await pause(failuresCount, signal)) {
       try {
         const isDue = () => (changes.isOpen || changes.error) && (changes.version !== seen || failuresCount > 0);
         // `until` leaves its listener on the signal, so each wait gets one of its own.

@@ -36,7 +36,8 @@ class BrowserFiles {
     this.#queue = queue;
     this.#path = path;
     const show = (job) => ({ ...infoOf(job), sentBytes: sentBytesOf(job), ...(job.error && { error: new ShoalError(...job.error) }) });
-    let jobs, shown;
+    let jobs;
+    let shown;
     this.uploads = new Derived(queue, () => {
       if (jobs === queue.jobs) return shown;
       jobs = queue.jobs;
@@ -112,7 +113,9 @@ class BrowserFiles {
 
   // Returns the `info` and the `blob` of a file. Calls for one file take turns, so that the later ones find it in the cache.
   async #load(id, signal) {
-    const [queue, key, call] = [this.#queue, this.#keyOf(id), new Call(DAY_MS, signal)];
+    const queue = this.#queue;
+    const key = this.#keyOf(id);
+    const call = new Call(DAY_MS, signal);
     signal?.throwIfAborted();
     return queue.downloads.take(key, call, async () => {
       const [entry, blob] = await (await queue.store()).read(key);
@@ -153,7 +156,8 @@ class LiveFile extends Observable {
     const { subscribe } = this;
     const onDelete = (deleted) => deleted === key && this.#fetch();
     const onClose = () => (this.#fetching?.abort(), this.#show({ state: 'failed', error: closed() }));
-    let [count, forget] = [0];
+    let count = 0;
+    let forget;
 
     this.subscribe = (listener) => {
       const stop = subscribe(() => listener());

@@ -83,7 +83,8 @@ export class Client extends Queries {
 
   async put(address, value, options = {}) {
     const { after } = only(options, `contentType ${TERMS} ${EXPIRY}`);
-    const [at, copy] = [atOf(address), valueOf(value)];
+    const at = atOf(address);
+    const copy = valueOf(value);
     checkAfter(after);
     return this.#keys.inTurn(at, options, async (turn) => {
       const seen = after ?? (turn.settings.conflict === 'siblings' ? await this.#keys.readBeforeWrite(at, turn, options) : null);
@@ -92,7 +93,8 @@ export class Client extends Queries {
   }
 
   async update(address, merge, options = {}) {
-    const [at, { w, level }] = [atOf(address), only(options, 'expiresIn w level')];
+    const at = atOf(address);
+    const { w, level } = only(options, 'expiresIn w level');
     return this.#keys.inTurn(at, options, async (turn) => {
       const { call, settings } = turn;
       // Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
@@ -185,7 +187,9 @@ export class Client extends Queries {
 
   // Applies an operation after a read: with its context, or in a consistent keyspace with its version.
   #change(address, operation, options) {
-    const [at, members, { after }] = [atOf(address), membersOf(operation), options];
+    const at = atOf(address);
+    const members = membersOf(operation);
+    const { after } = options;
     checkAfter(after);
     return this.#keys.inTurn(at, options, (turn) => {
       const write = turn.settings.consistent

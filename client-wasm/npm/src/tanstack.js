@@ -47,7 +47,8 @@ function patchOf(before, after) {
   // In a patch, a bare `null` would remove the field, and `{}` would change nothing.
   if (!hasFields(after)) return stringify(before) === stringify(after) && !flawOf(before) === !flawOf(after) ? undefined : { toJSON: () => after };
 
-  const [old, now] = [hasFields(before) ? before : {}, after].map((fields) => new Map(Object.entries(fields)));
+  const old = new Map(Object.entries(hasFields(before) ? before : {}));
+  const now = new Map(Object.entries(after));
   const names = [...new Set([...old.keys(), ...now.keys()])];
   const patches = names.map((name) => [name, patchOf(old.get(name), now.get(name))]).filter(([, patch]) => patch !== undefined);
   return patches.length > 0 ? Object.fromEntries(patches) : undefined;

@@ -99,7 +99,8 @@ class Node {
       return { ...page, ...result };
     }
 
-    const [limit, shape] = [query.limit ?? PAGE_ROWS, form.select ? projectionOf : rowOf];
+    const limit = query.limit ?? PAGE_ROWS;
+    const shape = form.select ? projectionOf : rowOf;
     const rows = matches.sort(query.compare).slice(0, limit).map(({ collection, key, reading }) => ({ collection, ...shape(key, reading, query.select) }));
     return { ...page, rows, cursor: matches[limit] && query.cursor(matches[limit - 1]) };
   }

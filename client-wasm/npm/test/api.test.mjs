@@ -84,9 +84,11 @@ test('a live query has the range, the order and the number of rows that were ask
 
 test('rows that did not change stay the same objects, so that pages do not draw them again', async () => {
   for (const key of ['same/a', 'same/b']) await here.map(key).register('title').put(key).acked;
-  const [live, other] = [here.live({ prefix: 'same/' }), here.live({ prefix: 'same/a' })];
+  const live = here.live({ prefix: 'same/' });
+  const other = here.live({ prefix: 'same/a' });
   await live.until(() => live.value.every(({ pending }) => !pending));
-  const [[a, b], rows] = [live.value, other.value];
+  const [a, b] = live.value;
+  const rows = other.value;
   await here.map('same/b').counter('votes').add(1).acked;
   assert.deepEqual([live.value[0] === a, live.value[1] === b, other.value === rows], [true, false, true]);
 });
@@ -109,7 +111,8 @@ test('a page that a server renders shows the values known to the server', async 
 });
 
 test('listeners hear of a write before it returns, as controlled inputs need, but not of each one in a loop', async (t) => {
-  const [title, rows] = [here.register('title'), here.live({ prefix: 'title' })];
+  const title = here.register('title');
+  const rows = here.live({ prefix: 'title' });
   const heard = [];
   t.after(title.subscribe(() => heard.push(title.value)));
   t.after(rows.subscribe(() => heard.push(rows.value[0].value)));

@@ -18,11 +18,13 @@ group.site.admin = ["read:docs/site:{group}:in"]
 `);
 const cluster = await Cluster.start('--nodes', '1', '--policy', join(directory, 'policy.toml'));
 const token = await cluster.run(['dev', 'token', 'ada']);
-const [db, ada] = [open({ nodes: cluster.url(), token }), new Client(cluster.url(), { token, timeoutMs: 60_000 })];
+const db = open({ nodes: cluster.url(), token });
+const ada = new Client(cluster.url(), { token, timeoutMs: 60_000 });
 after(async () => (await db.close(), ada.close(), rmSync(directory, { recursive: true }), cluster.stop()));
 
 const site = `site:${(await ada.createGroup('site')).id}`;
-const [root, path] = [`${site}:in`, `docs/${site}:in`];
+const root = `${site}:in`;
+const path = `docs/${site}:in`;
 const all = below(db, path);
 const put = (suffix, key, value) => cluster.run(['put', `${path}${suffix}/${key}`, JSON.stringify(value)]);
 

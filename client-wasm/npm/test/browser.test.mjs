@@ -186,7 +186,8 @@ test('after a keyspace was dropped, pages use the next one of its name, and writ
     return page;
   };
   const away = await device();
-  const [open, closed] = [await hold(await device()), await hold(away)];
+  const open = await hold(await device());
+  const closed = await hold(away);
   await open.evaluate(() => stock.counter('old').add(1).acked);
   NODES.forEach(pull);
   // An earlier write could already be on its way, and would then end as `uncertain`.
@@ -239,7 +240,8 @@ test('a page opened without any node shows its stored data, accepts writes, and 
 });
 
 test('on a first start without any node, writes are stored and show in all tabs, and a refused one keeps its value', async (t) => {
-  const [own, context] = [await site(), await device()];
+  const own = await site();
+  const context = await device();
   t.after(own.close);
   let isCut = true;
   await context.route('**/shoal.json', (route) => (isCut ? route.abort() : route.continue()));

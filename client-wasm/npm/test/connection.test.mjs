@@ -124,7 +124,10 @@ test('a page that can reach only one node returns to it after its restart', asyn
   const context = await device();
   await retold(context, ({ nodes }) => {
     // No process listens on this port.
-    for (const node of nodes) if (node.name !== 'n1') [node.websocket, node.webtransport] = [['ws://127.0.0.1:9/'], []];
+    for (const node of nodes) if (node.name !== 'n1') {
+      node.websocket = ['ws://127.0.0.1:9/'];
+      node.webtransport = [];
+    }
   });
   const page = await tab(context, cluster.url(0));
   assert.equal(await page.evaluate(() => shoal.status.node), 'n1');

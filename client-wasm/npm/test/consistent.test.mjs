@@ -34,7 +34,8 @@ test('concurrent updates and additions all count, also if responses are lost', a
     return response;
   });
 
-  const [list, stock] = [versioned(shoal, 'core/lists/a'), versioned(shoal, 'core/stock/a')];
+  const list = versioned(shoal, 'core/lists/a');
+  const stock = versioned(shoal, 'core/stock/a');
   await Promise.all([1, 2, 3].map((item) => list.update((items = []) => [...items, item].sort())));
   assert.deepEqual((await list.read()).value, [1, 2, 3]);
 
@@ -45,7 +46,9 @@ test('concurrent updates and additions all count, also if responses are lost', a
 });
 
 test('concurrent transfers keep their total and the expiry, and a refusal names its key', async () => {
-  const [from, to, expires_at] = ['core/accounts/a', ['core', 'accounts', '../b'], Date.now() + 3_000_000];
+  const from = 'core/accounts/a';
+  const to = ['core', 'accounts', '../b'];
+  const expires_at = Date.now() + 3_000_000;
   await versioned(shoal, from).create(30, { expires_at });
   const transfer = async (tx) => {
     const [left, right = 0] = await Promise.all([tx.get(from), tx.get(to)]);
@@ -62,7 +65,8 @@ test('concurrent transfers keep their total and the expiry, and a refusal names 
 });
 
 test('a watch shows each new version once, and ends with its signal or its client', async () => {
-  const [key, stop] = [versioned(shoal, 'core/names/watched'), new AbortController()];
+  const key = versioned(shoal, 'core/names/watched');
+  const stop = new AbortController();
   const states = key.watch({ seconds: 0.01, signal: stop.signal });
   const next = async () => (await states.next()).value;
   assert.equal((await next()).version, null);

@@ -11,7 +11,8 @@ import { Cluster, browser, site } from './cluster.mjs';
 import { AUTHORIZATION, codeFlow, eventually, post, request } from './oidc.mjs';
 
 const directory = mkdtempSync(join(tmpdir(), 'shoal-login-'));
-const [file, data] = [join(directory, 'policy.toml'), ['--data-dir', join(directory, 'data')]];
+const file = join(directory, 'policy.toml');
+const data = ['--data-dir', join(directory, 'data')];
 const issuer = '[issuer.main]\nurl = "https://id.invalid/"\naudience = "api"\nrequire = { hd = "example.com" }\n';
 const grant = (keyspace) => writeFileSync(file, `${issuer}grants = ["write:${keyspace}/user:{user}"]\n`);
 const start = () => Cluster.start('--nodes', '1', '--policy', file, ...data);
@@ -32,13 +33,15 @@ async function me(token) {
 }
 
 test('oidc-client-ts signs in, renews and signs out, and the console needs no login', async (t) => {
-  const [context, application] = [await browser(), await site()];
+  const context = await browser();
+  const application = await site();
   t.after(async () => {
     await context.close();
     application.close();
     rmSync(context.directory, { recursive: true, force: true });
   });
-  const [page, home] = [await context.newPage(), `${application.url}/shoal/demo/blank.html`];
+  const page = await context.newPage();
+  const home = `${application.url}/shoal/demo/blank.html`;
   const settings = { authority: `${login()}/main`, client_id: 'any', redirect_uri: home, post_logout_redirect_uri: `${home}?out`, loadUserInfo: true };
   async function load() {
     await page.addScriptTag({ path: join(import.meta.dirname, '../node_modules/oidc-client-ts/dist/browser/oidc-client-ts.min.js') });

@@ -86,8 +86,10 @@ test('concurrent additions stay when a document is read, changed and put back', 
 test('selected fields and aggregates follow offline writes, and count the value that is shown', async () => {
   const [here, there] = await both('totals', 'app');
   const where = { or: [{ urgent: true }, { votes: { ge: 10 } }] };
-  const [query, chosen] = [{ where, sum: 'votes', max: 'title' }, { where, select: ['id', 'votes'] }];
-  const [totals, rows] = [here.live(query), here.live(chosen)];
+  const query = { where, sum: 'votes', max: 'title' };
+  const chosen = { where, select: ['id', 'votes'] };
+  const totals = here.live(query);
+  const rows = here.live(chosen);
   await there.insert({ id: 'a', title: 'A', votes: 1, urgent: true }).acked;
   await there.insert({ id: 'b', title: 'B', votes: 9 }).acked;
   await here.until(() => here.live().value.length === 2);

@@ -77,7 +77,8 @@ test('bad input stores nothing, and a failed upload takes its chunks back', asyn
 });
 
 test('an upload fails with the error of its source, and can be aborted while that stalls', async () => {
-  const [store, stop] = [server.files('docs/stalled'), new AbortController()];
+  const store = server.files('docs/stalled');
+  const stop = new AbortController();
   await assert.rejects(store.put(createReadStream('no-such-file')), { code: 'ENOENT' });
 
   async function* stalling() {
@@ -137,7 +138,8 @@ test('a sweep deletes only old chunks that no manifest names', async () => {
 test('a refused upload stays until it is retried, and holds up no other', async (t) => {
   let isFull = true;
   const [photos, db] = replicaOf(t, 'docs/refused', (path, _, send) => (isFull && path.endsWith('~0001') ? problem('quota_exceeded') : send()));
-  const [large, small] = [await photos.put(new Blob([randomBytes(CHUNK + 1)])), await photos.put(new Blob(['x']))];
+  const large = await photos.put(new Blob([randomBytes(CHUNK + 1)]));
+  const small = await photos.put(new Blob(['x']));
   await assert.rejects(photos.uploaded(large.id), { code: 'quota_exceeded' });
   await photos.uploaded(small.id);
   assert.deepEqual([photos.uploads.value.map(({ id }) => id), (await keysOf('docs/refused')).length], [[large.id], 2]);
@@ -150,7 +152,8 @@ test('a refused upload stays until it is retried, and holds up no other', async 
 });
 
 test('an upload begins again if it is too old or has lost a chunk, and ends if it is deleted here', async (t) => {
-  let [begun, meddle] = [0];
+  let begun = 0;
+  let meddle;
   const [photos] = replicaOf(t, 'docs/again', async (path, { method }, send) => {
     const response = await send();
     if (method === 'PUT' && path.endsWith('~0000')) await meddle?.(photos.uploads.value[0].id, ++begun);

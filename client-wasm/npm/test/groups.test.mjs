@@ -34,7 +34,8 @@ async function client(t, name) {
 }
 
 test('an anonymous reader gets a group once it is published, and stays connected after a refused write', async (t) => {
-  const [ada, guest] = [await client(t, 'ada'), await client(t)];
+  const ada = await client(t, 'ada');
+  const guest = await client(t);
   const project = await ada.groups.create('project');
   assert.deepEqual(ada.groups.mine.value, [project]);
   const pages = guest.documents(`docs/project:${project.id}`);
@@ -50,7 +51,9 @@ test('an anonymous reader gets a group once it is published, and stays connected
 });
 
 test('an invitation opens a collection in all tabs, and the user and the groups are known offline', async (t) => {
-  const [ada, context, token] = [await client(t, 'ada'), await device(), await tokenOf('ben')];
+  const ada = await client(t, 'ada');
+  const context = await device();
+  const token = await tokenOf('ben');
   const { id } = await ada.groups.create('project');
   const tab = async () => {
     const page = await context.newPage();

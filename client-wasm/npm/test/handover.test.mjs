@@ -51,7 +51,8 @@ async function twoTabs(t) {
   isLost = () => false;
   // No pings, because lost ones would end the term of the leading tab.
   t.mock.method(globalThis, 'setInterval', () => {});
-  const [store, tabs] = [new SharedStore(), []];
+  const store = new SharedStore();
+  const tabs = [];
   while (tabs.length < 2) {
     const shoal = new Shoal(t.name, { urls, webSocket, token: async () => {} }, store);
     t.after(() => shoal.close());
@@ -99,7 +100,9 @@ test('a retry that waits for its keyspace does not fail when another tab begins 
   for (const shoal of [other, leader]) shoal.close();
   await cluster.run(['keyspace', 'create', 'late', '--conflict', 'siblings']);
 
-  const [offline, next] = [() => new Promise(() => {}), undefined].map((dial) => new Shoal('retry', { urls, webSocket, token: async () => {}, dial }, store));
+  const options = { urls, webSocket, token: async () => {} };
+  const offline = new Shoal('retry', { ...options, dial: () => new Promise(() => {}) }, store);
+  const next = new Shoal('retry', options, store);
   t.after(() => next.close());
   await next.until(() => next.outbox.rejected.length === 1);
   const retry = next.outbox.retry(next.outbox.rejected[0].id);

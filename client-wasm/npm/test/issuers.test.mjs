@@ -29,7 +29,8 @@ async function listen(server, scheme = 'http') {
 }
 
 async function certificate(name) {
-  const [key, cert] = ['key', 'pem'].map((kind) => join(directory, `${name}.${kind}`));
+  const key = join(directory, `${name}.key`);
+  const cert = join(directory, `${name}.pem`);
   const extensions = '-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE';
   await run('openssl', [...`req -x509 -newkey ed25519 -nodes -subj /CN=${name} ${extensions}`.split(' '), '-keyout', key, '-out', cert]);
   return { key: readFileSync(key), cert: readFileSync(cert) };
@@ -41,7 +42,8 @@ function pair(kid, alg, ...how) {
 }
 const rsa = pair('rsa', 'RS256', 'rsa', { modulusLength: 2048 });
 const short = pair('short', 'RS256', 'rsa', { modulusLength: 1024 });
-const [ec, foreign] = [0, 1].map(() => pair('ec', 'ES256', 'ec', { namedCurve: 'P-256' }));
+const ec = pair('ec', 'ES256', 'ec', { namedCurve: 'P-256' });
+const foreign = pair('ec', 'ES256', 'ec', { namedCurve: 'P-256' });
 const ed = pair('ed', 'EdDSA', 'ed25519');
 
 // Providers that the tests control, each under a path. `keys` is a key set, or a function that responds in its place.
@@ -160,7 +162,8 @@ test('attack 1: other algorithms, own or weak keys and logout tokens are refused
 });
 
 test('attack 2: a token counts only for its audience and its issuer, and brings no grants', async () => {
-  const [user, namesake] = [await userOf(forge('main')), await userOf(forge('other', foreign))];
+  const user = await userOf(forge('main'));
+  const namesake = await userOf(forge('other', foreign));
   assert.notEqual(user, namesake);
   assert.equal(await userOf(forge('main', ec, { aud: ['shop', 'tracker'] })), user);
   for (const aud of ['shop', [], undefined]) await refused(forge('main', ec, { aud }), '`aud`');
@@ -199,7 +202,8 @@ test('attack 4: a faulty provider causes a warning, and its users are not sent t
 
 test('attack 4: a flood of key ids and signatures causes one fetch in 10 s, and known keys work', async () => {
   await userOf(forge('flooded'));
-  const [before, began] = [fetchesOf('flooded'), performance.now()];
+  const before = fetchesOf('flooded');
+  const began = performance.now();
   for (let kid = 0; kid < 100; kid++) await refused(forge('flooded', ec, {}, { kid: String(kid) }), 'not among');
   for (let sub = 0; sub < 100; sub++) await refused(forge('flooded', foreign, { sub: String(sub) }), 'signature is wrong');
   assert.equal((await me(forge('flooded', ec, { sub: 'new' }))).status, 200);

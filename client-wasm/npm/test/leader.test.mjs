@@ -95,7 +95,8 @@ test('a refused write of another tab is listed, and a refused retry leaves the i
 });
 
 test('a write does not pass an earlier one in an inbox that could not be read', async (t) => {
-  const [store, written] = [new MemoryStore(), []];
+  const store = new MemoryStore();
+  const written = [];
   await store.post({ write: { id: 1 } });
   t.mock.method(store, 'posted', () => Promise.reject(new Error('unreadable')), { times: 1 });
   const [leader, pass, engine] = start(t, undefined, { store });
@@ -109,7 +110,9 @@ test('a write does not pass an earlier one in an inbox that could not be read', 
 Object.defineProperty(globalThis, 'navigator', { value: { locks: { request: async (_, { ifAvailable }, take) => ifAvailable && take(null) } } });
 
 test('a leading tab is replaced as fast as the first one, if the others stood still long ago', async (t) => {
-  let [term, ping, channel] = [0];
+  let term = 0;
+  let ping;
+  let channel;
   t.mock.method(globalThis, 'setInterval', (run) => void (ping = run));
   globalThis.BroadcastChannel = function () { return (channel = { postMessage() {} }); };
   await new Tabs('tabs', { isLasting: true, term: async () => term, endTerm: async () => term++ }, null, () => {}).start();
@@ -141,7 +144,8 @@ test('a new tab does not wait for ever for a store that another one blocks', asy
 test('a tab whose term was ended does not change the inbox', async (t) => {
   let inbox = new Map();
   const transaction = () => {
-    let [next, error] = [new Map(inbox)];
+    let next = new Map(inbox);
+    let error;
     const put = (value, key) => next.set(key, value);
     const add = (value, key) => (next.has(key) ? (error = { name: 'ConstraintError' }) : put(value, key));
     return {
@@ -161,7 +165,10 @@ test('a tab whose term was ended does not change the inbox', async (t) => {
 });
 
 test('a thousand parked and rejected writes are not reported a thousand times', async (t) => {
-  let [failed, listed, parked, last] = [0, 0, 0];
+  let failed = 0;
+  let listed = 0;
+  let parked = 0;
+  let last;
   const store = new MemoryStore();
   const [leader, pass, engine] = start(t, undefined, { store, tell: ({ outbox }) => (parked += outbox?.[1].length ?? 0) });
   Object.assign(engine, { failed: () => failed, rejected: () => ((listed += last = failed), ['[]']) });

@@ -46,8 +46,10 @@ for (const isOffline of [false, true]) {
 }
 
 test('an acquire that is aborted in flight fails at once, and releases the lock', async (t) => {
-  const [world, stop] = [start(t), new AbortController()];
-  let respond, failure;
+  const world = start(t);
+  const stop = new AbortController();
+  let respond;
+  let failure;
   world.delay.a = new Promise((resolve) => (respond = resolve));
   world.lock({ signal: stop.signal }).catch((error) => (failure = error));
   stop.abort();

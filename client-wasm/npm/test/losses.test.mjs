@@ -14,7 +14,9 @@ const db = connect();
 after(() => (db.close({ force: true }), cluster.stop()));
 
 test('what is not plain JSON is refused at any depth', async () => {
-  const [documents, keys, key] = [db.documents('docs/json'), db.collection('app/json'), versioned(db, 'core/json/a')];
+  const documents = db.documents('docs/json');
+  const keys = db.collection('app/json');
+  const key = versioned(db, 'core/json/a');
   const cycle = {};
   cycle.cycle = cycle;
   const objects = [new Blob(['a']), new Date(), new Map(), new Set(), new ArrayBuffer(1), /a/, new Error(), new (class {})(), cycle];
@@ -39,7 +41,8 @@ test('what is not plain JSON is refused at any depth', async () => {
 });
 
 test('a number that is written back unchanged keeps its digits', async () => {
-  const [a, b] = ['0.10000000000000000001', '0.10000000000000000002'];
+  const a = '0.10000000000000000001';
+  const b = '0.10000000000000000002';
   const before = `{"changed":${a},"kept":${a},"list":[7,${a},${b},{"tiny":1e-400}]}`;
   const wanted = `{"changed":0.2,"kept":${a},"list":[${a},${b},{"tiny":1e-400}],"new":0.1}`;
   const change = (read) => ({ ...read, changed: 0.2, list: read.list.filter((one) => one !== 7), new: 0.1 });

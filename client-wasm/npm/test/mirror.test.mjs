@@ -55,8 +55,11 @@ test('an acknowledged write shows once, even if the tab has not heard that it is
 });
 
 test('only changed keys are reported, however their pages are divided', () => {
-  const [a, b, c] = ['a', 'b', 'c'].map((key) => [key, counter(1)]);
-  const [rows, keys] = [holding([['', page([a, b, c])]]), []];
+  const a = ['a', counter(1)];
+  const b = ['b', counter(1)];
+  const c = ['c', counter(1)];
+  const rows = holding([['', page([a, b, c])]]);
+  const keys = [];
   const before = rows.get('b');
   rows.follow((key) => keys.push(key));
   rows.outdate();
@@ -105,7 +108,8 @@ test('live queries agree with sorting everything, while rows change during their
 
 test('a query decodes only what it shows, and a change costs one match', (t) => {
   const [rows, set] = numbered(Array.from({ length: 1000 }, (_, at) => -at));
-  const [match, shape] = [t.mock.method(Query.prototype, 'match').mock, t.mock.fn(rowOf)];
+  const match = t.mock.method(Query.prototype, 'match').mock;
+  const shape = t.mock.fn(rowOf);
   const live = new Live('list', rows, new Query({ order: 'n', limit: 10 }), shape);
   assert.deepEqual([live.value.length, shape.mock.callCount(), match.callCount()], [10, 11, 1000]);
   set(3, -5000);
@@ -119,7 +123,8 @@ test('another tab gets a large collection in slices, with the changes made meanw
   const large = (key, sum) => [Buffer.from(key), page([[key, counter(sum)], [`${key}x`, new Uint8Array(600_000)]])];
   const pages = [...'abcde'].map((key) => large(key, 1));
   const engine = { collection: () => [[[], [255]], 0, pages, []], time: Date.now, keyspaces: () => '[]', rejected: () => ['[]'] };
-  const [mirror, types] = [new Mirror(() => {}), []];
+  const mirror = new Mirror(() => {});
+  const types = [];
   const rows = mirror.collection('app', 'list');
   const tell = (message) => {
     types.push(message.type);

@@ -22,7 +22,8 @@ after(() => (rmSync(directory, { recursive: true }), cluster.stop()));
 await cluster.run(['keyspace', 'drop', 'plain', '--yes']);
 await cluster.run(['keyspace', 'create', 'plain', '--layout', 'collection', '--conflict', 'siblings']);
 
-const [ada, ben] = [await cluster.run(['dev', 'token', 'ada']), await cluster.run(['dev', 'token', 'ben'])];
+const ada = await cluster.run(['dev', 'token', 'ada']);
+const ben = await cluster.run(['dev', 'token', 'ben']);
 const http = (token, method, path, body, more) =>
   eventually(async () => {
     const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json', ...more };
@@ -36,7 +37,8 @@ const { id } = await http(ada, 'POST', 'groups', { kind: 'project' });
 const { secret } = await http(ada, 'POST', `groups/${id}/invitations`, { role: 'member' });
 await http(ben, 'POST', `groups/${id}/members`, { secret });
 const { user } = await http(ben, 'GET', 'me');
-const [comments, notes] = [`docs/project:${id}:comments`, `plain/project:${id}:notes`];
+const comments = `docs/project:${id}:comments`;
+const notes = `plain/project:${id}:notes`;
 const VALUE = { approved: true, condition: 'after the repair' };
 
 async function written(path, key) {

@@ -34,7 +34,8 @@ const setsIn = (view) => view.flatMap(({ type, value }) => (type === 'map' ? Obj
 test('random objects have the views of nodes, whole and field by field', () => {
   for (let seed = 0; seed < 1500; seed++) {
     const [bytes, conflict, json] = sample(seed);
-    const [expected, read] = [viewOf(parse(json)), (fields) => project(bytes, 0, { conflict, time: SAMPLE_TIME }, fields).view.map(undated)];
+    const expected = viewOf(parse(json));
+    const read = (fields) => project(bytes, 0, { conflict, time: SAMPLE_TIME }, fields).view.map(undated);
     assert.deepEqual([seed, read(), setsIn(read())], [seed, expected, setsIn(expected)]);
     for (const names of [[], ['a'], ['b', 'b', 'é']]) {
       const glance = (view) => [seed, view.length > 0, names.map((name) => at(view, [name]))];

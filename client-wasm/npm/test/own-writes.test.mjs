@@ -15,7 +15,8 @@ const askBelow = (page, method) =>
 
 test('another region shows the writes of other tabs and of closed ones, or is stale once', async () => {
   const context = await device();
-  const [writer, reader] = [await tab(context, cluster.url(), { region: 'eu' }), await tab(context, cluster.url(), { region: 'eu' })];
+  const writer = await tab(context, cluster.url(), { region: 'eu' });
+  const reader = await tab(context, cluster.url(), { region: 'eu' });
   // Only queries and listings move.
   for (const path of ['query/**', 'keyspaces/app/collections*']) await reader.route(`${cluster.url()}/v1/${path}`, (route) => route.abort());
   await put(writer, 'a');

@@ -12,18 +12,22 @@ import { parse, parseExact, stringify } from '../src/values/json.js';
 import { NODES, connect as connectPage, open, site, tab, until } from './cluster.mjs';
 
 const ROOT = join(import.meta.dirname, '../../..');
-const [CASES, EXACT] = [parse, parseExact].map((read) => read(readFileSync(join(ROOT, 'protocol/tests/queries.json'), 'utf8')));
+const CASES_TEXT = readFileSync(join(ROOT, 'protocol/tests/queries.json'), 'utf8');
+const CASES = parse(CASES_TEXT);
+const EXACT = parseExact(CASES_TEXT);
 
 const { cluster, device, pull, plug } = await open();
 const nodes = cluster.url(0);
-const [shoal, pages] = [openClient({ nodes }), await site()];
+const shoal = openClient({ nodes });
+const pages = await site();
 after(() => (shoal.close(), pages.close()));
 
 const keysOf = ({ rows }) => rows.map(({ key }) => key);
 const post = async (path, body) => (await fetch(`${nodes}/v1/${path}`, { method: 'POST', body: stringify(body) })).json();
 
 test('the shared cases give the same rows here and at a node, and each continues the cursors of the other', async () => {
-  const [list, plain] = [await shoal.collection('docs/cases/ä').loaded(), await shoal.collection('docs/plain').loaded()];
+  const list = await shoal.collection('docs/cases/ä').loaded();
+  const plain = await shoal.collection('docs/plain').loaded();
   // `insert` stores no field `id`.
   const insert = (id, value) => ('id' in value ? list.register(id).put(value) : shoal.documents(list.path).insert({ ...value, id }));
   const write = ([key, value]) => [insert(key, value).acked, plain.register(key).put(value).acked];
@@ -32,12 +36,14 @@ test('the shared cases give the same rows here and at a node, and each continues
   const range = { name: 'a range of keys', query: { from: 'twice', to: '😀', reverse: true }, keys: ['～', 'twice'] };
   const named = { name: 'named keys', query: { where: { __key__: { in: ['k', 'a', 'g'] }, due: { lt: 20 } }, order: '__key__' }, keys: ['a', 'k'] };
   for (const { name, query, keys } of [...CASES.queries, range, named]) {
-    const [here, there] = [await list.find(query), await list.find(query, { fromNodes: true })];
+    const here = await list.find(query);
+    const there = await list.find(query, { fromNodes: true });
     assert.deepEqual([keysOf(here), keysOf(await plain.find(query)), here.rows], [keys, keys, there.rows], name);
     assert.equal(await list.count(query, { fromNodes: true }), keys.length, name);
 
     const paged = [];
-    for (let cursor = null, fromNodes = false; cursor !== undefined; fromNodes = !fromNodes) {
+    let cursor = null;
+    for (let fromNodes = false; cursor !== undefined; fromNodes = !fromNodes) {
       const page = await list.find({ ...query, cursor, limit: 1 }, { fromNodes });
       assert.ok(paged.push(...keysOf(page)) <= keys.length, name);
       cursor = page.cursor;
@@ -54,13 +60,15 @@ test('the shared cases give the same fields and aggregates here, live and at a n
     return shoal.collection(`docs/${name}`).loaded();
   };
   for (const [at, { select, fields }] of CASES.select.entries()) {
-    const [list, rows] = [await stored(`select${at}`, [EXACT.select[at].document]), [{ key: '0', fields, pending: false }]];
+    const list = await stored(`select${at}`, [EXACT.select[at].document]);
+    const rows = [{ key: '0', fields, pending: false }];
     assert.deepEqual(list.live({ select }).value, rows);
     for (const fromNodes of [false, true]) assert.deepEqual((await list.find({ select }, { fromNodes })).rows, rows);
   }
   const limitOf = ({ code, message }) => code === 'limit' && /^limit `(\w+)`/.exec(message)[1];
   for (const [at, { query, result, limit }] of CASES.aggregates.entries()) {
-    const [list, expected] = [await stored(`aggregates${at}`, EXACT.aggregates[at].documents), limit ?? { sum: {}, min: {}, max: {}, ...result }];
+    const list = await stored(`aggregates${at}`, EXACT.aggregates[at].documents);
+    const expected = limit ?? { sum: {}, min: {}, max: {}, ...result };
     const { complete, beyondRange, error, ...live } = list.live(query).value;
     assert.deepEqual([complete, beyondRange, error ? limitOf(error) : live], [true, false, expected]);
     for (const fromNodes of [false, true]) assert.deepEqual(await list.aggregate(query, { fromNodes }).catch(limitOf), expected);
@@ -68,7 +76,8 @@ test('the shared cases give the same fields and aggregates here, live and at a n
 });
 
 test('aggregates refuse a limit', async () => {
-  const [list, query] = [shoal.collection('docs/plain'), { sum: 'due', limit: 2 }];
+  const list = shoal.collection('docs/plain');
+  const query = { sum: 'due', limit: 2 };
   assert.throws(() => list.live(query), /bad query at `limit`/);
   await assert.rejects(list.aggregate(query), /bad query at `limit`/);
 });
@@ -88,8 +97,9 @@ test('fractions that a double cannot keep sort and compare exactly', async () =>
 test('an invalid query gives the error of a node', async () => {
   for (const { query, place } of CASES.invalid) {
     const { code, detail } = await post('query/docs/plain', query);
+    const list = shoal.collection('docs/plain', { keep: false });
     // Here `count` is a call, and not a member.
-    const [list, { count, ...rest }] = [shoal.collection('docs/plain', { keep: false }), query];
+    const { count, ...rest } = query;
     const ask = async () => (count ? list.count(rest) : list.live(query));
     await assert.rejects(ask, { code, message: detail.replace('select, count,', 'select,'), problem: { place } });
   }

@@ -16,7 +16,8 @@ async function keeping(t, keep) {
 const ids = (rows) => rows.map(({ id }) => id).join('');
 const shown = ({ value }) => [ids(value), value.complete, value.beyondRange];
 const shows = (live, expected) => live.until(() => ids(live.value) === expected);
-const [OFFLINE, BAD] = [{ code: 'not_available_offline' }, { code: 'bad_request' }];
+const OFFLINE = { code: 'not_available_offline' };
+const BAD = { code: 'bad_request' };
 
 test('a range gets only its rows and changes, and other keys are unknown', async (t) => {
   const [db, list, all] = await keeping(t, { from: 'b', to: 'd' });
@@ -70,7 +71,8 @@ test('what a tab does not keep is remote, and nothing waits for it', async (t) =
     for (const call of [() => source.live(), () => source.live('a'), () => source.onChanges(() => {})]) assert.throws(call, BAD);
   }
   await db.offline();
-  const [loaded, live] = [list.loaded(), list.live()];
+  const loaded = list.loaded();
+  const live = list.live();
   list.release();
   await assert.rejects(loaded, BAD);
   assert.deepEqual(shown(live), ['', false, true]);

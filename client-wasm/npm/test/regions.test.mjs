@@ -72,7 +72,8 @@ test('another region is read at `each` until the writes are old, or is stale onc
 test('HTTP requests prefer the region of the connection, and stay in that of a confined keyspace', async (t) => {
   const nodes = ['us', 'eu', 'ap'].map((region) => ({ region, websocket: [`ws://${region}`] }));
   t.mock.method(globalThis, 'fetch', async ({ pathname }) => Response.json({ nodes, regions: ['eu'], confined: pathname.endsWith('/patients') }));
-  const [http, saved] = [{ urls: ['http://us'], token() {} }, { cluster: { nodes: [] } }];
+  const http = { urls: ['http://us'], token() {} };
+  const saved = { cluster: { nodes: [] } };
   const routeOf = router(http, saved);
   assert.deepEqual(await routeOf('patients'), ['http://eu']);
 

@@ -59,7 +59,8 @@ test('a query in another region first fetches the own writes, and fails once wit
 
 test('files and listings of collections show the own writes in another region', async (t) => {
   const world = start(t);
-  const [files, id] = [world.shoal.files('k/a'), '0'.repeat(96)];
+  const files = world.shoal.files('k/a');
+  const id = '0'.repeat(96);
   await files.delete(id);
   Object.assign(world, { eu1: refuse, eu2: refuse, us1: (path) => ({ batch: [{ code: 'stale' }], data: { code: 'not_found' } })[path] });
   assert.equal(await files.info(id), null);

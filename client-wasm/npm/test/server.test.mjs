@@ -89,7 +89,9 @@ test('a write that is aborted in flight is unknown, and another client can repea
 });
 
 test('a write after a read keeps all digits', async (t) => {
-  const [shoal, url, headers] = [connect(t), `${cluster.url()}/v1/data/docs/digits/a?as=document`, { authorization: `Bearer ${token}`, 'content-type': 'application/json' }];
+  const shoal = connect(t);
+  const url = `${cluster.url()}/v1/data/docs/digits/a?as=document`;
+  const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json' };
   await fetch(url, { method: 'PUT', headers, body: '{"rate":0.12345678901234567891}' });
   const read = await shoal.getDocument('docs/digits/a');
   await shoal.putDocument('docs/digits/a', { ...read.value, big: 2n ** 60n + 1n }, { after: read });
@@ -105,7 +107,9 @@ test('a signed token has its grants, and a wrong one ends a watch', async (t) =>
 });
 
 test('a watch ends with its signal or its client, and so does a lease', async (t) => {
-  const [shoal, stop, onLost] = [connect(t), new AbortController(), t.mock.fn()];
+  const shoal = connect(t);
+  const stop = new AbortController();
+  const onLost = t.mock.fn();
   const watches = [shoal.watch('app/empty', { signal: stop.signal }), shoal.watch('app/empty')];
   for (const one of watches) assert.equal((await one.next()).value.kind, 'caught_up');
   await (await shoal.lock('core/locks/b', { seconds: 600, onLost })).release();

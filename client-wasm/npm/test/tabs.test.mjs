@@ -64,7 +64,8 @@ test('a tab that does not lead shows its writes at once, as every tab shows them
   const other = await tab(context, cluster.url(0));
   const seen = await other.evaluate(async () => {
     const shown = await shoal.collection('app/shown').loaded();
-    const [item, tags] = [shown.map('item'), shown.set('tags')];
+    const item = shown.map('item');
+    const tags = shown.set('tags');
     const writes = {
       put: () => shown.register('note').put({ deep: [1, null] }),
       bytes: () => shown.register('note').put(Uint8Array.of(0, 255)),
@@ -104,7 +105,9 @@ test('a tab that does not lead shows its writes at once, as every tab shows them
 test('a tab shows each of its writes once, also while the lead changes', async () => {
   const context = await device();
   await context.addInitScript(leadLate);
-  const [leader, next, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const next = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   await other.evaluate(() => {
     const sum = list.counter('once');
     globalThis.wrong = [];
@@ -133,7 +136,8 @@ test('a tab shows each of its writes once, also while the lead changes', async (
 
 test('a refused write disappears, and fails for its caller or as an unhandled rejection', async () => {
   const context = await device();
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   for (const page of [leader, other]) {
     const code = await page.evaluate(async () => {
       globalThis.unhandled = [];
@@ -158,7 +162,8 @@ test('a durable write that the next leading tab refuses is an unhandled rejectio
     const later = (take) => async (lock) => take(await new Promise((lead) => (globalThis.lead = () => lead(lock))));
     navigator.locks.request = (name, about, take) => request(name, about, about.ifAvailable || about.mode ? take : later(take));
   });
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   await leader.close();
   await other.evaluate(async () => {
     globalThis.unhandled = [];
@@ -173,7 +178,9 @@ test('a durable write that the next leading tab refuses is an unhandled rejectio
 
 test('a collection stays as long as an open tab keeps it', async () => {
   const context = await device();
-  const [one, two, three] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const one = await tab(context, cluster.url(0));
+  const two = await tab(context, cluster.url(0));
+  const three = await tab(context, cluster.url(0));
   for (const page of [one, two, three]) await page.evaluate(() => void (globalThis.held = list.live({ prefix: 'held/' })));
   const count = () => held.value.length;
   await one.evaluate(() => list.register('held/1').put('here').acked);
@@ -194,7 +201,8 @@ test('a collection stays as long as an open tab keeps it', async () => {
 
 test('a browser keeps the hull of the ranges of its open tabs', async () => {
   const context = await device();
-  const [one, two] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const one = await tab(context, cluster.url(0));
+  const two = await tab(context, cluster.url(0));
   const keep = (prefix) => shoal.documents('app/hull', { keep: { prefix } }).loaded().then(() => {});
   const ids = () => shoal.documents('app/hull').live().value.map(({ id }) => id).join('');
   await one.evaluate(() => Promise.all([...'abcde'].map((id) => shoal.documents('app/hull', { keep: false }).insert({ id, n: 1 }).acked)));
@@ -250,7 +258,8 @@ test('a tab that has not seen a value yet does not replace it', async () => {
       }
     };
   });
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   const friend = await tab(await device(), cluster.url(1));
   await other.evaluate(() => (globalThis.isDeaf = true));
   await friend.evaluate(() => list.register('unseen').put('theirs').acked);
@@ -265,7 +274,8 @@ test('a tab that has not seen a value yet does not replace it', async () => {
 
 test('the next leading tab reports the acknowledgement of an earlier write', async () => {
   const context = await device();
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   await other.evaluate(() => Promise.all([list, shoal.collection('app/other', { keep: false })].map((each) => each.counter('heir').add(1).acked)));
   const refused = () => shoal.collection('app/other', { keep: false }).set('heir').add('x').acked.catch(({ code }) => code);
   assert.equal(await other.evaluate(refused), 'wrong_type');
@@ -307,7 +317,8 @@ test('a logout ends the other tabs of the account as well', async () => {
       }
     };
   });
-  const [first, second] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const first = await tab(context, cluster.url(0));
+  const second = await tab(context, cluster.url(0));
   await first.evaluate(() => shoal.logout());
   await until(second, () => shoal.status.state, 'closed');
   const left = async () => [(await indexedDB.databases()).length, localStorage.length];
@@ -322,7 +333,8 @@ test('a write is acknowledged, even if the tab that took it over never reported 
       if (message.type !== 'resolved') post.call(this, message);
     };
   });
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   NODES.forEach(pull);
   await other.evaluate(async () => {
     const write = list.counter('settled').add(1);
@@ -339,7 +351,8 @@ test('a write is acknowledged, even if the tab that took it over never reported 
 
 test('writes just before a tab is frozen are not lost', async () => {
   const context = await device();
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   await leader.evaluate(async () => {
     const writes = Array.from({ length: 20 }, () => list.counter('last').add(1));
     document.dispatchEvent(new Event('freeze'));
@@ -353,7 +366,8 @@ test('writes just before a tab is frozen are not lost', async () => {
 test('when a tab starts to lead, its new writes follow its earlier ones', async () => {
   const context = await device();
   await context.addInitScript(leadLate);
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   await leader.evaluate(() => document.dispatchEvent(new Event('freeze')));
   await other.evaluate(async () => {
     const first = list.register('order').put('first');
@@ -390,7 +404,8 @@ test('a logout in a tab that has just opened is refused while writes wait', asyn
 
 test('a leading tab that stands still during a write is replaced, and its writes count once and in order', async () => {
   const context = await device();
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   // First in the middle of a commit. Then just before one, which the store must refuse.
   for (const [stuck, next, before] of [[leader, other, 2], [other, leader, 0]]) {
     const tools = await context.newCDPSession(stuck);
@@ -416,7 +431,9 @@ test('a leading tab that stands still during a write is replaced, and its writes
 
 test('a tab that does not lead counts its write as pending until it is acknowledged', async () => {
   const context = await device();
-  const [, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  // The first tab leads.
+  await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   const seen = await other.evaluate(async () => {
     let isAcked = false;
     // Chromium stores so large a value in a file, and reads it later than others.
@@ -437,7 +454,8 @@ test('a write is taken, shown and acknowledged although either tab misses messag
       }
     };
   });
-  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const leader = await tab(context, cluster.url(0));
+  const other = await tab(context, cluster.url(0));
   await leader.evaluate(() => (globalThis.misses = ['inbox']));
   await other.evaluate(() => {
     globalThis.misses = ['changes', 'resolved', 'state'];

@@ -46,7 +46,8 @@ test('concurrent reads check each other', async (t) => {
 });
 
 test('a transaction ends with its function, its signal or its time', async (t) => {
-  const [db, stop] = [start(t, { code: 'conflict' }), new AbortController()];
+  const db = start(t, { code: 'conflict' });
+  const stop = new AbortController();
   await assert.rejects((await transaction(db, (tx) => tx)).get('k/a'), /has ended/);
   await assert.rejects(transaction(db, (tx) => (tx.put('k/a', 1), stop.abort()), stop), { name: 'AbortError' });
   await assert.rejects(transaction(db, (tx) => tx.put('k/a', 1), { seconds: 0 }), { code: 'conflict', retryable: true });

@@ -46,7 +46,8 @@ async function login(user, node, context) {
 }
 
 test('users read and write their own data, with tokens that expire every few seconds', async () => {
-  const [ada, bob] = [await login('ada', 0), await login('bob', 1)];
+  const ada = await login('ada', 0);
+  const bob = await login('bob', 1);
   await ada.evaluate(() => mine.counter('visits').add(1).acked);
   await bob.evaluate(() => mine.counter('visits').add(10).acked);
   const again = await login('ada', 2);
@@ -129,7 +130,8 @@ test('a collection that the token does not allow to read fails with `forbidden`'
 
 test('a page whose token was revoked fetches another one, and gets all later changes', async () => {
   const create = (name) => cluster.run(['token', 'create', name, '--grant', 'read:app']);
-  const [first, second] = [await create('first'), await create('second')];
+  const first = await create('first');
+  const second = await create('second');
   browsers.push(await browser());
   const page = await browsers.at(-1).newPage();
   await page.goto(`${cluster.url(0)}/shoal/demo/blank.html`);

@@ -26,11 +26,13 @@ const http = (token, method, path, body, more) =>
   });
 const status = async (...request) => (await http(...request)).status;
 
-const [ada, service] = [await cluster.run(['dev', 'token', 'ada']), await token('service', 'write:access', 'write:docs')];
+const ada = await cluster.run(['dev', 'token', 'ada']);
+const service = await token('service', 'write:access', 'write:docs');
 const { user } = await http(ada, 'GET', 'me');
 const site = await cluster.run(['group', 'create', 'site']);
 await cluster.run(['group', 'add', site, user, 'inspector']);
-const [inspections, drafts] = ['inspections', 'drafts'].map((name) => `docs/site:${site}:${name}:${user}`);
+const inspections = `docs/site:${site}:inspections:${user}`;
+const drafts = `docs/site:${site}:drafts:${user}`;
 
 test('a browser creates a record, and only the service changes it', async (t) => {
   const db = open({ nodes: cluster.url(), token: ada });

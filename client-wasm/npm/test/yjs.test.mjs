@@ -26,7 +26,8 @@ async function editor(t, db, { name = 'a', doc = new Y.Doc(), intercept = (_, pu
   const texts = db.collection(`docs/texts:${t.name.replace(/\W/g, '')}`);
   const register = (key) => ({ value: texts.register(key).value, put: (bytes) => intercept(key, () => texts.register(key).put(bytes), bytes) });
   const watched = new Proxy(texts, { get: (_, name) => (name === 'register' ? register : (texts[name].bind?.(texts) ?? texts[name])) });
-  const [text, errors] = [doc.getText(), []];
+  const text = doc.getText();
+  const errors = [];
   const provider = new ShoalProvider(watched, name, doc, { intervalMs: NEVER_MS, onError: (error) => errors.push(error), ...options });
   t.after(provider.destroy);
   await provider.loaded();
@@ -38,7 +39,8 @@ async function editor(t, db, { name = 'a', doc = new Y.Doc(), intercept = (_, pu
 
 // Stores enough updates that the next edit starts a compaction.
 async function fill({ texts }, name = 'filler') {
-  const [doc, writes] = [new Y.Doc(), []];
+  const doc = new Y.Doc();
+  const writes = [];
   doc.on('update', (update) => writes.push(texts.register(`a/u${name}${writes.length}.0.1`).put(update).acked));
   for (let count = 0; count < 100; count++) doc.getText(name).insert(0, 'x');
   await Promise.all(writes);
@@ -53,7 +55,8 @@ const compacted = (one) => eventually(async () => (await one.keys()).length < 10
 
 test('keystrokes share keys, and nothing stays behind in the provider', async (t) => {
   const [db, other] = await replicas(t);
-  const [ada, ben] = [await editor(t, db), await editor(t, other)];
+  const ada = await editor(t, db);
+  const ben = await editor(t, other);
   for (const letter of 'abcdef') await ada.text.insert(ada.text.length, letter);
   await ben.shows('a');
   await db.synced();
@@ -72,7 +75,8 @@ test('writers who were offline merge, and compact at the same time', async (t) =
   const [first, second, third] = await replicas(t);
   const held = [];
   const intercept = (key, put) => (isSnapshot(key) ? { acked: new Promise((go) => held.push(go)).then(() => put().acked) } : put());
-  const [ada, ben] = [await editor(t, first, { intercept }), await editor(t, second, { intercept })];
+  const ada = await editor(t, first, { intercept });
+  const ben = await editor(t, second, { intercept });
   await fill(ada);
   await eventually(() => ben.doc.getText('filler').length === 100);
   for (const one of [ada, ben]) await one.db.offline();
@@ -111,7 +115,8 @@ test('edits without a connection are each durable, and share few writes', async 
 
 test('edits that nodes delay share few writes, and are in the stash until then', async (t) => {
   const [db, other] = await replicas(t);
-  const [written, stashed] = [[], new Map()];
+  const written = [];
+  const stashed = new Map();
   db.stash = { add: (_, key, bytes, write) => (stashed.set(key, bytes), write.then(() => stashed.delete(key))) };
   let resume;
   const resumed = new Promise((go) => (resume = go));
@@ -148,7 +153,8 @@ test('a document that is written and cleared without a connection stays cleared'
 test('a snapshot drops deleted text, and keeps updates whose dependencies are missing', async (t) => {
   const [db, other] = await replicas(t);
   const ada = await editor(t, db);
-  const [doc, updates] = [new Y.Doc(), []];
+  const doc = new Y.Doc();
+  const updates = [];
   doc.on('update', (update) => updates.push(update));
   doc.getText('late').insert(0, 'one');
   doc.getText('late').insert(3, ' two');
@@ -241,7 +247,8 @@ test('clearing a document leaves those whose names begin with its name', async (
   for (const name of names) assert.equal((await editor(t, db, { name })).text.toString(), name === 'a' ? '' : name);
 });
 
-let started, signingKey;
+let started;
+let signingKey;
 after(async () => (await started)?.stop());
 
 // Returns a client of real nodes. `may(right)` changes its grant.

@@ -121,7 +121,8 @@ export function bytesOf(value) {
 // Cuts bytes, a blob or a stream into chunks.
 export async function* chunksOf(data) {
   const pieces = data instanceof Blob ? data.stream() : data;
-  let [chunk, filled] = [new Uint8Array(CHUNK_BYTES), 0];
+  let chunk = new Uint8Array(CHUNK_BYTES);
+  let filled = 0;
   for await (let piece of pieces?.[Symbol.asyncIterator] ? pieces : [data instanceof Blob ? await data.arrayBuffer() : data]) {
     if (piece instanceof ArrayBuffer) piece = new Uint8Array(piece);
     if (!(piece instanceof Uint8Array)) throw new ShoalError('bad_request', 'a file is made of bytes, a Blob, or a stream of bytes');
@@ -132,7 +133,8 @@ export async function* chunksOf(data) {
       piece = piece.subarray(part.length);
       if (filled < CHUNK_BYTES) break;
       yield chunk;
-      [chunk, filled] = [new Uint8Array(CHUNK_BYTES), 0];
+      chunk = new Uint8Array(CHUNK_BYTES);
+      filled = 0;
     }
   }
   if (filled > 0) yield chunk.subarray(0, filled);

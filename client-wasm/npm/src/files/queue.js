@@ -144,7 +144,8 @@ export class FileQueue extends Observable {
 
   // Waits before a further attempt, or until the client has come online.
   async pause(failuresCount, signal, msMax = PAUSE_MS_MAX) {
-    const [db, wake] = [this.#db, new AbortController()];
+    const db = this.#db;
+    const wake = new AbortController();
     const wasOnline = db.status.state === 'online';
     const stops = [onAbort(signal, () => wake.abort()), db.subscribe(() => !wasOnline && db.status.state === 'online' && wake.abort())];
     await sleep(Math.min(PAUSE_FIRST_MS * 2 ** failuresCount, msMax) * (1 - Math.random() / 2), wake.signal);

@@ -244,7 +244,8 @@ export class FileKeys {
 
   async #send(method, key, parameters, more) {
     const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
-    const [at, own] = [this.#base + encodeAddress([key]), this.#own];
+    const at = this.#base + encodeAddress([key]);
+    const own = this.#own;
     const scope = key ? { headers: { 'shoal-context': own?.contextOf(at) } } : { prefixes: [at + encodeAddress([parameters.prefix ?? ''])] };
     const reading = method === 'GET' && { guard: own?.guard, ...scope };
     try {

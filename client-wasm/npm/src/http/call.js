@@ -39,7 +39,8 @@ export class Call {
     if (ms <= 0) throw timeout();
 
     const stop = new AbortController();
-    let timer, forget;
+    let timer;
+    let forget;
     try {
       return await new Promise((resolve, reject) => {
         const fail = (error) => (reject(error), stop.abort());
@@ -101,7 +102,8 @@ function notify({ target }) {
 
 // Resolves after a time, or when `signal` is aborted.
 export async function sleep(ms, signal) {
-  let timer, forget;
+  let timer;
+  let forget;
   await new Promise((resolve) => {
     timer = setTimeout(resolve, Math.max(ms, 0));
     forget = onAbort(signal, resolve);

@@ -42,7 +42,8 @@ export class Groups {
   }
 
   async invite(group, role, options) {
-    const [{ email, expiresIn }, secret] = [only(options, 'email expiresIn'), randomHex()];
+    const { email, expiresIn } = only(options, 'email expiresIn');
+    const secret = randomHex();
     const { id } = await change(this.#transport, 'POST', ['groups', group, 'invitations'], { role, email, expires_in: expiresIn, secret }, options);
     return { id, code: `${group}.${secret}` };
   }

@@ -27,7 +27,8 @@ export async function find(ask, query, signal, convert, digits) {
 // Returns the totals of all pages.
 export async function aggregate(ask, query, signal) {
   const checked = new Query(query);
-  for (let totals = new Totals(checked), cursor = query?.cursor; ; ) {
+  const totals = new Totals(checked);
+  for (let cursor = query?.cursor; ; ) {
     const page = await ask({ ...query, cursor, limit: PAGE_ROWS_MAX, count: true }, signal);
     if (!page.complete) throw new ShoalError('limit', 'a row is too large');
     totals.add(operandsOfPage(checked, page), page.count);

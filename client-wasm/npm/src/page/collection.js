@@ -101,7 +101,8 @@ export class Source extends Observable {
 
   live(query) {
     const { rows, name } = this.#access;
-    const [checked, id] = [new Query(query, name), stringify(query)];
+    const checked = new Query(query, name);
+    const id = stringify(query);
     checkUnlimited(checked);
     rows.checkKept();
     let live = this.#lives.get(id)?.deref();
@@ -168,9 +169,14 @@ export class Collection extends Source {
 
 // Calls `listener` with `convert(key, reading)` of all rows, and then of those that change. Returns a function that ends this.
 export function feed(rows, convert, listener, prefix = '', range) {
-  const [due, shown] = [new Set(), new Set()];
-  // `keys` lists the rows that were there at the start.
-  let keys, isListed, isScheduled, isStopped, wasComplete = false;
+  const due = new Set();
+  const shown = new Set();
+  // Lists the rows that were there at the start.
+  let keys;
+  let isListed;
+  let isScheduled;
+  let isStopped;
+  let wasComplete = false;
   const note = (key) => key.startsWith(prefix) && due.add(key);
 
   const emit = () => {

@@ -16,7 +16,10 @@ const SOON_MS = 50;
 export function groupsOf({ shoal, hasUser, requests, save, announce }) {
   const mine = new Variable(shoal);
   // Numbers of the last list that was asked for, and of the one that shows.
-  let [asked, shown, isUsed, timer] = [0, 0];
+  let asked = 0;
+  let shown = 0;
+  let isUsed;
+  let timer;
 
   const refresh = (ms = SOON_MS) => {
     clearTimeout(timer);

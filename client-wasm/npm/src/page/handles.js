@@ -25,10 +25,12 @@ export class Handle extends Observable {
     this.source = rows;
     const subscribe = this.subscribe;
     this.subscribe = (listener) => {
-      let [seen, fromCache] = [this.#reading(), this.fromCache];
+      let seen = this.#reading();
+      let fromCache = this.fromCache;
       const look = () => {
         if (this.#reading() === seen && this.fromCache === fromCache && !rows.isOver) return;
-        [seen, fromCache] = [this.#reading(), this.fromCache];
+        seen = this.#reading();
+        fromCache = this.fromCache;
         this.changed();
       };
       const stops = [subscribe(listener), rows.subscribe(look)];

@@ -243,7 +243,8 @@ class Rows extends Observable {
   // Calls `visit` with each key that may match before `bound()`, and with its glance. Yields after
   // each page. It may miss changes after its start.
   *scan(query, visit, bound) {
-    const [pages, written] = [this.#pages, this.#written()];
+    const pages = this.#pages;
+    const written = this.#written();
     for (const key of written) {
       visit(key, this.get(key));
       yield;
@@ -251,7 +252,8 @@ class Rows extends Observable {
     for (let step = 0; step < pages.length; step++) {
       const at = query.reverse ? pages.length - 1 - step : step;
       if (!query.reaches(pages[at][0], pages[at + 1]?.[0], bound?.())) continue;
-      const [rows, rules] = [rowsOf(pages[at]).filter(({ key }) => !written.has(key)), this.#rules()];
+      const rows = rowsOf(pages[at]).filter(({ key }) => !written.has(key));
+      const rules = this.#rules();
       for (const row of query.reverse ? rows.reverse() : rows) visit(row.key, this.#project(row, query, rules));
       yield;
     }
@@ -309,7 +311,8 @@ class Rows extends Observable {
         this.#readings.clear();
         for (const key of this.#own.keys()) this.#touch(key);
       }
-      [this.isTold, this.#listed] = [true, listed];
+      this.isTold = true;
+      this.#listed = listed;
     }
     for (const [key, told] of pending) if (told || !this.#isOutdated) this.#setPending(key, told);
     this.changed();
@@ -336,15 +339,17 @@ class Rows extends Observable {
 
   #setPending(key, told) {
     told ? this.#pending.set(key, told) : this.#pending.delete(key);
+    const own = this.#own.get(key) ?? [];
     // A reading names the last writes that it includes. It also includes all earlier writes of this tab.
-    const [own, writes] = [this.#own.get(key) ?? [], told && new Reading(told).writes];
+    const writes = told && new Reading(told).writes;
     const last = own.findLastIndex((write) => writes?.includes(write.id));
     for (let at = last; at >= 0 && !this.#included.has(own[at]); at--) this.#included.add(own[at]);
     this.#touch(key);
   }
 
   #changeOwn(key, change) {
-    const [before, own] = [this.#readings.get(key), change(this.#own.get(key) ?? [])];
+    const before = this.#readings.get(key);
+    const own = change(this.#own.get(key) ?? []);
     own.length > 0 ? this.#own.set(key, own) : this.#own.delete(key);
     const after = before?.told && this.#withOwn(key, before.told);
     if (!after || after !== before) this.#touch(key, after);
@@ -404,7 +409,8 @@ class Rows extends Observable {
   }
 
   #expire() {
-    let [{ time }, next] = [this.#rules(), Infinity];
+    let { time } = this.#rules();
+    let next = Infinity;
     this.#ends.forEach((end, key) => {
       if (end > time) return (next = Math.min(next, end));
       this.#ends.delete(key);

@@ -148,7 +148,8 @@ export class Shoal extends Observable {
   // Fails if the store belongs to another cluster. This comes before the first write is stored, because any tab may send that.
   async #checkNodes() {
     this.#save();
-    const [{ urls }, { urls: known = [], cluster }] = [this.#options, this.#saved];
+    const { urls } = this.#options;
+    const { urls: known = [], cluster } = this.#saved;
     if (this.#hasNewNodes() && !(await isSameCluster(urls, known, cluster.cluster))) return;
     if (urls.some((url) => !known.includes(url))) this.#save({ urls: [...new Set([...known, ...urls])] });
     this.#saved.cluster.isStored = true;
@@ -503,7 +504,10 @@ export class Shoal extends Observable {
       this.#know(message.keyspaces);
       this.#mirror.change(message);
       if (message.outbox) this.#showOutbox(message.outbox, isAll);
-      if (message.status.auth === 'ok') [this.#offeredAt, this.#hasOffered] = [-Infinity, false];
+      if (message.status.auth === 'ok') {
+        this.#offeredAt = -Infinity;
+        this.#hasOffered = false;
+      }
       this.#pending = message.status.pending;
       this.#tell(message.status);
       if (isAll && !this.#isTold) this.#repeatRequests();

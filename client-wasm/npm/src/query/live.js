@@ -50,7 +50,8 @@ export async function totalsOf(name, rows, query) {
 export function liveTotals(name, rows, query) {
   query.limit = Infinity;
   const live = new Live(name, rows, query, (_, reading) => operandsOfRow(query, reading));
-  let matches, result;
+  let matches;
+  let result;
   return new Derived(live, () => {
     if (matches === live.value) return result;
     matches = live.value;
@@ -195,7 +196,10 @@ export class Live extends Observable {
 
     // Keep the same array as long as it has the same rows, so that React does not render again.
     const cursor = shown.length > this.#limit ? (shown.pop(), this.#query.cursor(shown.at(-1))) : undefined;
-    const [before, complete, beyondRange, rows] = [this.#value, this.#isComplete(), this.#isBeyond(), shown.map(({ row }) => row)];
+    const before = this.#value;
+    const complete = this.#isComplete();
+    const beyondRange = this.#isBeyond();
+    const rows = shown.map(({ row }) => row);
     const isSame = cursor === before.cursor && complete === before.complete && beyondRange === before.beyondRange &&
       rows.length === before.length && rows.every((row, at) => row === before[at]);
     if (!isSame) this.#value = Object.defineProperties(rows, { cursor: { value: cursor }, complete: { value: complete }, beyondRange: { value: beyondRange } });

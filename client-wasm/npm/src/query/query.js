@@ -160,7 +160,8 @@ export class Query {
       else check(terms.size <= 100, at, 'too many values; ask for at most 100 in one query');
       for (const { length } of terms) check(length <= 4097, at, `the text has ${length - 1} bytes; use \`prefix\` with at most 4096`);
 
-      const [[bound], range] = [terms, RANGES[name]];
+      const [bound] = terms;
+      const range = RANGES[name];
       if (name === 'exists') field.exists = operand;
       else if (name === 'ne') field.ne = bound;
       else field.comparisons.push((term) => (range ? term[0] === bound[0] && range(term, bound) : terms.has(term)));

@@ -194,7 +194,9 @@ export class Connection {
   // buffer data, too.
   #look() {
     if (!this.link) return;
-    const [life, now, waiting] = [this.#life, performance.now(), this.link.waiting()];
+    const life = this.#life;
+    const now = performance.now();
+    const waiting = this.link.waiting();
     if (waiting < life.waiting) life.moved = now;
     life.waiting = waiting;
     if (now - life.moved < PING_AFTER_MS) return;

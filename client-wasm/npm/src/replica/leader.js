@@ -283,7 +283,10 @@ export class Leader {
   // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of all.
   #describe({ place, isWhole, pages, keys }) {
     const [listed, conflict, allPages = [], allKeys = []] = this.#engine.collection(place, isWhole) ?? [];
-    if (isWhole) [pages, keys] = [allPages.map(([start, bytes]) => [nameOf(start), bytes]), allKeys];
+    if (isWhole) {
+      pages = allPages.map(([start, bytes]) => [nameOf(start), bytes]);
+      keys = allKeys;
+    }
     const pending = [...keys].map((key) => [key, this.#engine.read([...place, key])]);
     return { keyspace: place[0], name: place[1], isWhole, listed: listed?.map(nameOf), conflict, pages: [...pages], pending };
   }
@@ -293,13 +296,15 @@ export class Leader {
   async #welcome({ tab, collections, writes = [] }) {
     const describe = () => collections.map((place) => this.#describe({ place, isWhole: true }));
     const numbers = new Map();
-    let [slice, size] = [[], 0];
+    let slice = [];
+    let size = 0;
     for (const [, bytes] of tab === this.#term.tab ? [] : describe().flatMap(({ pages }) => pages)) {
       slice.push([Math.random(), bytes]);
       if ((size += bytes.length) < SLICE_BYTES) continue;
       for (const [number, bytes] of slice) numbers.set(bytes, number);
       this.#term.tell({ type: 'pages', tab, pages: slice });
-      [slice, size] = [[], 0];
+      slice = [];
+      size = 0;
       await nextTask();
       if (this.#isStopped) return;
     }
@@ -311,7 +316,8 @@ export class Leader {
   }
 
   #changeOf(...place) {
-    const [{ collections }, id] = [this.#changed, JSON.stringify(place)];
+    const { collections } = this.#changed;
+    const id = JSON.stringify(place);
     if (!collections.has(id)) collections.set(id, { place, isWhole: false, pages: new Map(), keys: new Set() });
     return collections.get(id);
   }
@@ -327,7 +333,8 @@ export class Leader {
     if (!this.#isOutboxNew()) return;
 
     const before = this.#failedCount;
-    [this.#parking.changes, this.#failedCount] = [new Map(), this.#engine.failed()];
+    this.#parking.changes = new Map();
+    this.#failedCount = this.#engine.failed();
     const count = this.#failedCount + records.size - pending;
     if (count > REJECTED_AT_ONCE) this.#outboxPause = setTimeout(() => ((this.#outboxPause = null), this.#perform([])), count * REJECTED_PAUSE_MS);
     return [before === this.#failedCount ? undefined : this.#engine.rejected(), [...changes], isFull];
@@ -339,7 +346,8 @@ export class Leader {
     this.#isCommitting = true;
     // A write leaves the list before its retry is durable.
     if (this.#failedCount < 0) this.#outboxPause = clearTimeout(this.#outboxPause);
-    const [own, taken] = [this.#unstored.splice(0), this.#inbox.taken.splice(0)];
+    const own = this.#unstored.splice(0);
+    const taken = this.#inbox.taken.splice(0);
     const slow = setTimeout(() => {
       this.#problems.slow = "the browser's storage does not respond: another tab may block it";
       this.#perform([]);

@@ -40,7 +40,9 @@ export async function discover(urls, wanted, onOther) {
 // Returns true if `urls` lead to the cluster that was at `known`, and false if no node responds. Otherwise fails with
 // `config`. `id` is that cluster's, if it was ever reached.
 export async function isSameCluster(urls, known, id) {
-  const [asked, former] = [urls, known].map((urls) => discover(urls).then(({ cluster }) => cluster, () => {}));
+  const idAt = (urls) => discover(urls).then(({ cluster }) => cluster, () => {});
+  const asked = idAt(urls);
+  const former = idAt(known);
   const found = await asked;
   const wanted = (found && id) ?? (await former);
   if (wanted && found !== wanted) throw new ShoalError('config', `the cluster of the stored data does not respond at ${urls}: open each cluster with another \`name\``);
@@ -57,7 +59,8 @@ export async function dial(cluster, by, avoided) {
   const rank = (node) => (node.alive ? 0 : 1) + Math.random();
   const nodes = cluster.nodes.map((node) => [rank(node), node]).sort(([a], [b]) => a - b).map(([, node]) => node);
   // The avoided node comes after those that are said to be down, because it says so of all others if it is cut off.
-  const [others, last] = [false, true].map((is) => nodes.filter(({ name }) => (name === avoided) === is));
+  const others = nodes.filter(({ name }) => name !== avoided);
+  const last = nodes.filter(({ name }) => name === avoided);
   let problem = new ShoalError('offline', 'the cluster names no node');
   while (others.length + last.length > 0) {
     const dialled = (others.length > 0 ? others : last).splice(0, 2).map((node) => reach(node, cluster.certificate_hashes, by));

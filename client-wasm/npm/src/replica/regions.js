@@ -111,7 +111,9 @@ export class Regions {
     const nodes = found ? partIn(found, home).nodes : [];
     this.#healthyCount = 2 * nodes.filter(({ alive }) => alive).length > nodes.length ? this.#healthyCount + 1 : 0;
     if (this.#healthyCount <= HEALTHY_CHECKS) return false;
-    [this.current, this.#left, this.#healthyCount] = [home, [...this.#wrong], 0];
+    this.current = home;
+    this.#left = [...this.#wrong];
+    this.#healthyCount = 0;
     return true;
   }
 }

@@ -12,7 +12,9 @@ export const tokensOf = (account, source) => async () => {
   if (!source && !(account.iss && account.sub)) return;
   const token = await fetchToken(source);
   if (!token) throw new ShoalError('unauthenticated', 'not authenticated: no user is logged in');
-  const [owner, own] = [claims(token), account].map(({ iss, sub }) => sub && JSON.stringify({ iss, sub }));
+  const identityOf = ({ iss, sub }) => sub && JSON.stringify({ iss, sub });
+  const owner = identityOf(claims(token));
+  const own = identityOf(account);
   if (owner && owner !== own) throw new ShoalError('other_user', `the token is for ${owner}, but this client is for ${own}`);
   return token;
 };

@@ -63,7 +63,8 @@ export function membersOf(operation) {
 
 // Returns the members of an operation in which the unchanged numbers have the digits that were read.
 export function withDigitsOf(read, members) {
-  const [exact, name] = [exactValues.get(read), WRITING.find((one) => one in members)];
+  const exact = exactValues.get(read);
+  const name = WRITING.find((one) => one in members);
   if (!exact || !name) return members;
   if (Array.isArray(members.patch)) return { ...members, patch: members.patch.map((part) => withDigitsOf(read, part)) };
   return { ...members, [name]: parseExact(withDigits(stringify(members[name]), memberAt(exact, members.path ?? []))) };
@@ -107,7 +108,8 @@ class Content {
   }
 
   get value() {
-    const [type, value = null] = [this.type, this.documents[0]?.value];
+    const type = this.type;
+    const value = this.documents[0]?.value ?? null;
     if (type === 'set') return new Set(value.json.map(decodeName));
     if (type === 'map') return Object.fromEntries(Object.keys(value).map((name) => [name, this.at(name).value]));
     if (type !== 'register') return value;

@@ -82,7 +82,8 @@ export class OwnWrites {
   // Brings the writes whose addresses have one of these prefixes to a region, by reading their keys there with `send`.
   // Those that cannot be fetched fail one query, or the last writes to a lost region would stop all.
   async #carry(prefixes, region, send) {
-    const [missing, stale] = [this.#missingIn(region, prefixes), []];
+    const missing = this.#missingIn(region, prefixes);
+    const stale = [];
     while (missing.length > 0) {
       const countBefore = missing.length;
       const sent = missing.splice(0, CARRIED_KEYS_MAX);

@@ -139,14 +139,16 @@ export class Queries extends Groups {
   }
 
   #scanning(address, options) {
-    const [at, { prefix, from, to, reverse, keys }] = [atOf(address), options];
+    const at = atOf(address);
+    const { prefix, from, to, reverse, keys } = options;
     if (![prefix, from, to].every((bound) => bound == null || isText(bound))) throw new ShoalError('config', '`prefix`, `from` and `to` must be text');
     const request = { path: `data/${inPath(at)}/`, read: (page) => having(page, 'rows') };
     return { convert: entryOf, ask: (paging) => this.#list(at, { ...request, parameters: { prefix, from, to, reverse, keys, ...paging } }, options) };
   }
 
   #querying(address, options) {
-    const [at, { signal, timeoutMs, level, below, limit, cursor, ...query }] = [atOf(address), options];
+    const at = atOf(address);
+    const { signal, timeoutMs, level, below, limit, cursor, ...query } = options;
     // A condition on `undefined` would be lost in JSON.
     new Query({ where: query.where });
     const read = (page) => {

@@ -38,8 +38,11 @@ export async function* watch(transport, at, { position, below, initial, signal, 
 async function* follow(transport, request, position, begin) {
   const { routes } = transport;
   const route = await routes.locate(request, begin());
-  for (let failed = [], patience; ; ) {
-    const [node, stream] = [route.choose(failed), new Stream(position)];
+  const failed = [];
+  let patience;
+  for (;;) {
+    const node = route.choose(failed);
+    const stream = new Stream(position);
     let error;
     try {
       yield* stream.changes(transport, urlOf(node, request), begin());
@@ -91,7 +94,9 @@ class Stream {
       }
 
       this.hasOpened = true;
-      const [reader, decoder, openedAt] = [response.body.getReader(), new TextDecoder(), performance.now()];
+      const reader = response.body.getReader();
+      const decoder = new TextDecoder();
+      const openedAt = performance.now();
       for (let chunk; !(chunk = await receive(() => reader.read())).done; ) {
         this.ageMs = performance.now() - openedAt;
         for (const change of this.#read(decoder.decode(chunk.value, { stream: true }))) {

@@ -22,7 +22,12 @@ const WIDTHS = [0, 0, 0, 0, 1, 2, 4, 0, 0, 0, 0, 0, 1, 2, 4, 8, 1, 2, 4, 8, 0, 0
 export const contentTypes = new WeakMap();
 
 // The state of the current call of `project`.
-let bytes, at, conflict, time, ends, marker;
+let bytes;
+let at;
+let conflict;
+let time;
+let ends;
+let marker;
 
 // Returns the `view` of the object at `offset`, and the time at which the first value in it `ends`. `rules` has the
 // keyspace's `conflict` and the `time`. With `fields` (sorted binary strings), other top-level fields may be left out.
@@ -60,7 +65,10 @@ function body(place, fields) {
   for (let left = count; left > 0; left--) {
     const type = TYPES[next() - 1];
     const one = { type, value: VALUES[type](place, fields), expiresAt: undefined };
-    if (dates) [dates[type], place.date] = [place.date, 0];
+    if (dates) {
+      dates[type] = place.date;
+      place.date = 0;
+    }
     if (one.value === undefined) continue;
     if (place.isTop && type === 'map') one.expiresAt = marker?.expiresAt;
     if (type === 'register') {
@@ -128,7 +136,10 @@ const VALUES = {
     let sum;
     for (let count = next(); count > 0; count -= 6) {
       next();
-      const [added, subtracted, addedReset, subtractedReset] = [integer(), integer(), integer(), integer()];
+      const added = integer();
+      const subtracted = integer();
+      const addedReset = integer();
+      const subtractedReset = integer();
       if (place.cutoff ? integer() >> 16n < place.cutoff : skip(1)) continue;
       if (added > addedReset) sum = (sum ?? 0n) + added - addedReset;
       if (subtracted > subtractedReset) sum = (sum ?? 0n) - subtracted + subtractedReset;
@@ -139,7 +150,8 @@ const VALUES = {
   map(place, fields) {
     const { isTop, isDated } = place;
     const live = {};
-    let [shows, wanted] = [false, 0];
+    let shows = false;
+    let wanted = 0;
     for (let count = next(); count > 0; count--) {
       const start = span();
       const isMarker = isTop && compareBytes(bytes, start, at, MARKER) === 0;

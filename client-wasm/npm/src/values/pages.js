@@ -10,7 +10,8 @@ const length = (bytes, at) => (bytes[at] | (bytes[at + 1] << 8) | (bytes[at + 2]
 
 // Returns the number of leading items for which `isBefore` holds.
 export function bisect(items, isBefore) {
-  let [low, high] = [0, items.length];
+  let low = 0;
+  let high = items.length;
   while (low < high) {
     const middle = (low + high) >> 1;
     if (isBefore(items[middle])) low = middle + 1;
@@ -57,7 +58,9 @@ export function findRow(pages, key) {
 
 // Applies changed pages; one without bytes is removed. Returns the new list, and the pages that have left and entered it.
 export function withPages(pages, changed) {
-  const [all, left, entered] = [[...pages], [], []];
+  const all = [...pages];
+  const left = [];
+  const entered = [];
   for (const page of changed) {
     const [start, bytes] = page;
     const at = bisect(all, (other) => other[0] < start);

@@ -2,14 +2,17 @@
 
 import { faint, make, span, update } from './dom.js';
 
-const [WIDTH, HEIGHT] = [1000, 100];
+const WIDTH = 1000;
+const HEIGHT = 100;
 // The time axis grows with the samples from this length to one hour.
 const SPAN_MS_MIN = 180000;
 
 // `series` are `{name, of}`, where `of` returns the value of a sample or null. `base` is the step between units, and
 // `detail` adds a remark on a sample. Returns the element, and the function that shows a history in it.
 export function chart({ title, series, format, base = 1000, detail = () => '' }) {
-  const [legend, top, axis] = ['legend', 'top', 'axis'].map((name) => make('div', { class: name }));
+  const legend = make('div', { class: 'legend' });
+  const top = make('div', { class: 'top' });
+  const axis = make('div', { class: 'axis' });
   const drawing = make('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' });
   let history = { now: 0, samples: [] };
   let chosen;

@@ -23,7 +23,8 @@ export async function dataPage(page, parts, parameters) {
   const missing = (keyspace.layout === 'key' ? 2 : 3) - parts.length;
   if (missing <= 0) return keyPage(page, keyspace, parts);
 
-  const [place, isAcross] = [card(null), missing === 2 && parameters.has('across')];
+  const place = card(null);
+  const isAcross = missing === 2 && parameters.has('across');
   const view = ['across', 'sizes'].find((name) => parameters.has(name));
   const tab = (text, name) => make('a', { href: dataHref(parts) + (name ? `?${name}=true` : ''), 'aria-current': name === view && 'page' }, text);
   if (missing === 2) place.append(make('nav', { class: 'tabs', 'aria-label': 'Views' }, tab('Collections'), tab('Sizes', 'sizes'), tab('All keys', 'across')));
@@ -57,7 +58,8 @@ async function keyspaces(page) {
 }
 
 function collections(place, parts, prefix, sizes) {
-  const [field, results] = [input('prefix', 'Collections that begin with…', { type: 'search', value: prefix }), make('div')];
+  const field = input('prefix', 'Collections that begin with…', { type: 'search', value: prefix });
+  const results = make('div');
   place.append(make('div', { class: 'tools' }, form(search, field, make('button', {}, 'Search')), opening('collection', parts)), results);
   const cells = ({ collection, keys, bytes: size }) => [nameLink([...parts, encoded(collection)]), number(keys), bytes(size)];
   const render = (rows) => table(['Collection', 'Keys', 'Size'], rows.map(cells), { id: 'rows' });

@@ -15,9 +15,13 @@ const CELL_LENGTH_MAX = 200;
 
 // `tools` stand beside the search. With `isAcross`, the rows come from all collections.
 export function documents(place, { parts, isAcross, tools }, parameters) {
-  const [prefix, order, reverse] = [parameters.get('prefix') ?? '', parameters.get('order'), parameters.has('reverse')];
+  const prefix = parameters.get('prefix') ?? '';
+  const order = parameters.get('order');
+  const reverse = parameters.has('reverse');
   let asked = { conditions: conditionsOf(parameters.get('where') ?? '{}'), prefix, order, reverse };
-  const [chips, results, suggestions] = [make('ul', { class: 'chips', id: 'conditions' }), make('div'), make('datalist', { id: 'paths' })];
+  const chips = make('ul', { class: 'chips', id: 'conditions' });
+  const results = make('div');
+  const suggestions = make('datalist', { id: 'paths' });
   // All paths that were shown so far. Columns keep their order from one query to the next.
   const known = new Set();
 
@@ -95,7 +99,8 @@ function pathsOf(rows, wanted) {
 }
 
 function keyCell({ parts, conflicts }, isAcross) {
-  const [name, paths] = [parts.slice(isAcross ? 1 : -1).map(readable).join(' / '), Object.keys(conflicts)];
+  const name = parts.slice(isAcross ? 1 : -1).map(readable).join(' / ');
+  const paths = Object.keys(conflicts);
   const warning = paths.length > 0 && badge(conflicts[''] ? counted(conflicts[''].length, 'sibling') : counted(paths.length, 'conflict'), 'warn');
   return make('td', { title: name }, make('div', {}, link(dataHref(parts), short(name, CELL_LENGTH_MAX)), warning));
 }

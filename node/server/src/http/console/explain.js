@@ -12,7 +12,8 @@ export function explanation(known) {
 }
 
 function picture({ live, live_count: liveCount, gone }, writer) {
-  const [earlier, current] = [gone, live].map((all) => all.slice(0, BOXES_COUNT_MAX));
+  const earlier = gone.slice(0, BOXES_COUNT_MAX);
+  const current = live.slice(0, BOXES_COUNT_MAX);
   const past = ([by, first, last]) => make('li', {}, make('b', {}, writer(by)), faint(first === last ? `write ${last}` : first === 1 ? `writes up to ${last}` : `writes ${first} to ${last}`));
   const present = ({ path, content, writer: by, number, written_at: at }) =>
     make(
@@ -27,7 +28,8 @@ function picture({ live, live_count: liveCount, gone }, writer) {
   const overlaps = ([by, first, last]) => ([other, from, to]) => by === other && first <= to && from <= last;
   const edges = current.flatMap((piece, to) =>
     earlier.map((range, from) => {
-      const [start, end] = [middle(from, earlier), middle(to, current)];
+      const start = middle(from, earlier);
+      const end = middle(to, current);
       return piece.had_seen_at_most?.some(overlaps(range)) && make('path', { d: `M0,${start}C50,${start} 50,${end} 100,${end}` });
     }),
   );

@@ -17,13 +17,15 @@ function choice(name, label, names, value) {
 }
 
 export async function groupsPage(page, [id]) {
-  const [policy, notice] = [await policyIfAllowed(), make('div', { id: 'notice' })];
+  const policy = await policyIfAllowed();
+  const notice = make('div', { id: 'notice' });
   if (id) return groupPage(page, id, policy, notice);
 
   const create = reporting(notice, async ({ kind }) => {
     location.hash = `#/groups/${(await fetchJson('/v1/groups', { method: 'POST', body: JSON.stringify({ kind: kind.value }) })).id}`;
   });
-  const [kinds, results] = [policy && Object.keys(policy.group ?? {}), make('div')];
+  const kinds = policy && Object.keys(policy.group ?? {});
+  const results = make('div');
   const creating = kinds?.length !== 0 && form(create, choice('kind', 'Kind', kinds), make('button', {}, 'Create a group'));
   const opening = form(({ group }) => (location.hash = `#/groups/${group.value.trim()}`), input('group', 'Id of a group', { required: true }), make('button', { class: 'quiet' }, 'Open'));
   page.append(make('h1', {}, 'Groups'), notice, card(null, tools(creating, opening), results));

@@ -13,7 +13,11 @@ const NAMES_COUNT_MAX = 4;
 export function nodesOf({ status, views, layouts, repair }) {
   const placed = layouts?.nodes ?? [];
   const describe = (id) => {
-    const [member, place, view, repairing] = [status.members, placed, views, repair].map((list) => list?.find(({ node }) => node === id));
+    const entryIn = (list) => list?.find(({ node }) => node === id);
+    const member = entryIn(status.members);
+    const place = entryIn(placed);
+    const view = entryIn(views);
+    const repairing = entryIn(repair);
     const isOwn = id === status.node;
     const isReachable = isOwn || (member?.state === 'alive' && member.linked);
     const isDown = !isOwn && !['alive', 'suspect'].includes(member?.state);

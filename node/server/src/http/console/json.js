@@ -44,7 +44,8 @@ export function pretty(text) {
 export function contents(record) {
   const several = record.items ?? record.members.get('conflict')?.items;
   if (several) return several.flatMap(contents);
-  const [type, value] = [member(record, 'type'), record.members.get('value')];
+  const type = member(record, 'type');
+  const value = record.members.get('value');
   if (type === 'register') return [{ type, values: record.members.get('values').items.map(registerValue) }];
   if (type === 'set') return [{ type, elements: value.members.get('json').items.map(({ source }) => source) }];
   if (type === 'map') return [{ type, fields: [...value.members].map(([name, field]) => [name, contents(field)]) }];

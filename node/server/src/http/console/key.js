@@ -14,7 +14,9 @@ const REPLACING = ['put', 'document', 'delete', 'set_remove', 'flag'];
 
 export async function keyPage(page, keyspace, parts) {
   const place = address(parts);
-  const [notice, value, origin] = [make('div', { id: 'notice', role: 'status', tabindex: -1 }), make('div', { id: 'value' }), make('div', { id: 'origin' })];
+  const notice = make('div', { id: 'notice', role: 'status', tabindex: -1 });
+  const value = make('div', { id: 'value' });
+  const origin = make('div', { id: 'origin' });
   const isConsistent = keyspace.consistent === true;
 
   async function show() {
@@ -59,7 +61,8 @@ function explained(error, isInDoubt) {
 }
 
 function present(record, key, name) {
-  const [all, lease] = [contents(record), member(record, 'lease')];
+  const all = contents(record);
+  const lease = member(record, 'lease');
   const remove = () => confirm(`Delete ${name}?`) && key.attempt(key.remove, 'Deleted.');
   return card(
     null,

@@ -7,7 +7,10 @@ const WORDY_COUNT_MAX = 6;
 const SIGNS = { good: '●', warn: '▲', bad: '✕', faint: '·' };
 
 export function nodesPage(page) {
-  const [links, legend, repair, space] = [make('div', { class: 'scrolls', tabindex: 0 }), remark(), make('div', { id: 'repair' }), make('div')];
+  const links = make('div', { class: 'scrolls', tabindex: 0 });
+  const legend = remark();
+  const repair = make('div', { id: 'repair' });
+  const space = make('div');
   const running = make('div', { id: 'running' });
   const cards = [card('How the nodes see each other', links, legend), card('Repair', repair), card('Transfers and repairs in progress', running), card('Deleted keys', space)];
   const body = make('div', { class: 'page', hidden: true }, cards);

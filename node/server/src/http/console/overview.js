@@ -30,7 +30,8 @@ export function overviewPage(page) {
       detail: ({ disk_free_bytes: free }) => (free === null ? '' : `${bytes(free)} free`),
     }),
   ];
-  const [about, members] = [remark(), make('div', { id: 'members' })];
+  const about = remark();
+  const members = make('div', { id: 'members' });
   const grid = make('div', { class: 'charts' }, charts.map(({ element }) => element));
   const world = make('div', { id: 'regions' });
   const worldCard = card('Regions', world);

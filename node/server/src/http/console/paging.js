@@ -11,14 +11,19 @@ const PAGE_EXAMINED_MAX = 100000;
 // Fills `results`. `fetchPage` gets a cursor and a limit, and `render` makes a table of all rows so far.
 // Without a `noun`, the rows are not counted.
 export function paged(results, { noun, none, fetchPage, render }) {
-  const [found, foot] = [make('div'), make('div', { class: 'line foot', role: 'status' })];
+  const found = make('div');
+  const foot = make('div', { class: 'line foot', role: 'status' });
   results.replaceChildren(found, foot);
-  const [rows, indexes] = [[], new Set()];
-  let [cursor, examined, isComplete] = [undefined, 0, true];
+  const rows = [];
+  const indexes = new Set();
+  let cursor;
+  let examined = 0;
+  let isComplete = true;
 
   // A response can be short or empty and still have a successor.
   async function fill() {
-    const [before, examinedMax] = [rows.length, examined + PAGE_EXAMINED_MAX];
+    const before = rows.length;
+    const examinedMax = examined + PAGE_EXAMINED_MAX;
     let requests = 0;
     do {
       const next = await fetchPage({ cursor, limit: before + PAGE_ROWS - rows.length });
@@ -39,7 +44,8 @@ export function paged(results, { noun, none, fetchPage, render }) {
   }
 
   async function more() {
-    const [before, hadFocus] = [rows.length, foot.contains(document.activeElement)];
+    const before = rows.length;
+    const hadFocus = foot.contains(document.activeElement);
     update(foot, faint('Loading…'));
     try {
       await fill();

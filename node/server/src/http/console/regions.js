@@ -21,7 +21,9 @@ function picture({ regions, links }) {
 
   const line = (there) => {
     const both = [there, links.find(({ from, to }) => from === there.to && to === there.from)];
-    const [[x1, y1], [x2, y2], reached] = [places.get(there.from), places.get(there.to), both.find(isReached)];
+    const [x1, y1] = places.get(there.from);
+    const [x2, y2] = places.get(there.to);
+    const reached = both.find(isReached);
     const kind = reached ? (both.some(lags) ? 'warn' : 'good') : 'bad';
     // Diagonals cross in their middles.
     const part = regions.length > 3 ? 0.38 : 0.5;
@@ -29,7 +31,8 @@ function picture({ regions, links }) {
     return [make('line', { x1, y1, x2, y2, class: kind }), regions.length <= LABELLED_COUNT_MAX && label];
   };
   const circle = ({ name, nodes, responded }) => {
-    const [[x, y], kind] = [places.get(name), responded === nodes ? 'good' : responded > 0 ? 'warn' : 'bad'];
+    const [x, y] = places.get(name);
+    const kind = responded === nodes ? 'good' : responded > 0 ? 'warn' : 'bad';
     return [
       make('circle', { cx: x, cy: y, r: Math.min(38, 340 / regions.length), class: kind }),
       make('text', { x, y: y - 8, 'font-weight': 700 }, short(name || 'unnamed', 16)),

@@ -6,7 +6,8 @@ import { badge, bytes, card, faint, make, number, problem, remark, table, update
 const HEADS = ['Credential', 'Weight', 'Operations/s', 'CPU', 'Written', 'Memory', 'Watches', 'Connections', 'Throttling'];
 
 export function tenantsPage(page) {
-  const [use, storage] = [make('div', { id: 'tenants' }), make('div', { id: 'quotas' })];
+  const use = make('div', { id: 'tenants' });
+  const storage = make('div', { id: 'quotas' });
   page.append(make('h1', { class: 'unseen' }, 'Tenants'), card('Use of this node', use), card('Storage quotas', storage));
 
   let earlier;

@@ -11,7 +11,8 @@ export const totalsRemark = ({ nodes, responded }) => remark(
 // Returns a card, and the function that brings it up to date.
 export function totalsCard() {
   const content = make('div', { id: 'totals' });
-  let [earlier, isLoading] = [undefined, false];
+  let earlier;
+  let isLoading = false;
 
   function show(totals) {
     const now = { ...totals, at: performance.now() };

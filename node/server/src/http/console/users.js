@@ -8,7 +8,8 @@ import { checkCard } from './policy.js';
 
 export function usersPage(page, [id], parameters) {
   if (id) return userPage(page, id);
-  const [field, results] = [input('search', 'Name, e-mail address or id', { type: 'search', value: parameters.get('search') }), make('div')];
+  const field = input('search', 'Name, e-mail address or id', { type: 'search', value: parameters.get('search') });
+  const results = make('div');
   page.append(make('h1', {}, 'Users'), card(null, make('div', { class: 'tools' }, form(list, field, make('button', {}, 'Search'))), results));
   const cells = (profile) => [userLink(profile), orDash(profile.email), profile.issuer, code(profile.user)];
   const render = (rows) => table(['Name', 'Verified e-mail', 'Issuer', 'Id'], rows.map(cells), { id: 'rows' });
