@@ -1,4 +1,4 @@
-# Adds the development login, and applies a policy (docs/login.md#the-development-login):
+# Adds the development login, and applies a policy (docs/guides/login.md#the-development-login):
 #
 #   SHOAL_POLICY=./policy.toml docker compose -f docker-compose.yml -f docker-compose.login.yml up --build
 #

@@ -1,4 +1,4 @@
-# Nine nodes in the regions eu, us and ap (docs/regions.md), at 127.0.0.1:7400 to 7408:
+# Nine nodes in the regions eu, us and ap (docs/operations/regions.md), at 127.0.0.1:7400 to 7408:
 #
 #   export COMPOSE_FILE=docker-compose.regions.yml COMPOSE_PROJECT_NAME=regions PATH="$PWD/deploy/compose:$PATH"
 #   docker compose up --detach --wait

@@ -1,4 +1,4 @@
-"""The ten goals of docs/benchmarks.md#regions. Each function yields what it measures, the figure, and the most that is allowed."""
+"""The ten goals of docs/reference/benchmarks.md#regions. Each function yields what it measures, the figure, and the most that is allowed."""
 
 import base64
 import collections

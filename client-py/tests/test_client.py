@@ -116,7 +116,7 @@ class Blocking(unittest.TestCase):
     def test_the_examples_of_transactions_run_although_responses_are_lost(self) -> None:
         losses = itertools.cycle([True, False])
         shoal = self.connect(transport=Lossy(lambda: next(losses)))
-        exec("".join(re.findall("```python\n(.*?)```", (ROOT / "docs/transactions.md").read_text(), re.DOTALL)), {"shoal": shoal})
+        exec("".join(re.findall("```python\n(.*?)```", (ROOT / "docs/guides/transactions.md").read_text(), re.DOTALL)), {"shoal": shoal})
         self.assertEqual([entry.value for entry in shoal.scan("core/accounts")], [35, 65])
 
     def test_a_consistent_value_keeps_its_expiry_until_a_plain_put(self) -> None:

@@ -1,6 +1,6 @@
 //! Errors of the client: one enum with stable codes.
 //!
-//! Shape: errors that a node returned (`Request`), and errors that this client found. `docs/errors.md` lists
+//! Shape: errors that a node returned (`Request`), and errors that this client found. `docs/reference/errors.md` lists
 //! every code with its meaning, what the caller can do, and the exit code of the command line. A test keeps
 //! that list equal to this file.
 //! Invariant: `unknown` is never reported as success or as failure.
@@ -120,7 +120,7 @@ impl Error {
         }
     }
 
-    /// The exit code of the command line for this error (docs/cli.md#exit-codes).
+    /// The exit code of the command line for this error (docs/reference/cli.md#exit-codes).
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         exit_code(self.code())
@@ -290,7 +290,7 @@ mod tests {
         assert_eq!(in_table, in_code);
         assert_eq!(in_table.len(), EXIT_CODES.len(), "a code is listed twice");
 
-        let rows = include_str!("../../docs/errors.md").lines().filter_map(|line| {
+        let rows = include_str!("../../docs/reference/errors.md").lines().filter_map(|line| {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
             let code = cells.get(1)?.strip_prefix('`')?.strip_suffix('`')?;
             assert_eq!(cells.len(), 6, "{line}");

@@ -92,5 +92,5 @@ struct Readme;
 
 /// Compiles the Rust example of the guide to transactions.
 #[cfg(all(doctest, feature = "quic"))]
-#[doc = include_str!("../../docs/transactions.md")]
+#[doc = include_str!("../../docs/guides/transactions.md")]
 struct TransactionsGuide;

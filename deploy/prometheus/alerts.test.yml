@@ -59,7 +59,7 @@ tests:
         eval_time: 35m
         exp_alerts:
           - exp_labels: { severity: page }
-            exp_annotations: { summary: "20% of the requests fail because nodes, memory or disk space are missing", runbook: docs/metrics.md }
+            exp_annotations: { summary: "20% of the requests fail because nodes, memory or disk space are missing", runbook: docs/reference/metrics.md }
 
   - name: a node's problem is reported when it has lasted for a while, not before
     interval: 1m
@@ -120,7 +120,7 @@ tests:
           - exp_labels: { severity: ticket, instance: n1 }
             exp_annotations:
               summary: "n1 has a partition that was not equal to another replica for 6h 1m 0s"
-              runbook: docs/metrics.md
+              runbook: docs/reference/metrics.md
 
   - name: a member that service discovery has dropped is reported, and one that is down is not reported twice
     interval: 1m
@@ -175,13 +175,13 @@ tests:
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: page, instance: n1 }
-            exp_annotations: { summary: "n1 uses more than 90% of its memory", runbook: docs/sizing.md }
+            exp_annotations: { summary: "n1 uses more than 90% of its memory", runbook: docs/operations/sizing.md }
       - { alertname: ShoalNodeRestarts, eval_time: 11m }
       - alertname: ShoalNodeRestarts
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: page, instance: n1 }
-            exp_annotations: { summary: "n1 keeps restarting", runbook: docs/metrics.md }
+            exp_annotations: { summary: "n1 keeps restarting", runbook: docs/reference/metrics.md }
 
   - name: a certificate is reported two weeks before it expires
     interval: 1m
@@ -307,7 +307,7 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: ticket, credential: shop, quota: rate }
-            exp_annotations: { summary: "requests of shop keep exceeding the quota rate", runbook: docs/tenants.md }
+            exp_annotations: { summary: "requests of shop keep exceeding the quota rate", runbook: docs/operations/tenants.md }
 
   - name: a region that lags is reported, and so is a lag that stays unknown
     interval: 5m
@@ -342,4 +342,4 @@ tests:
           - exp_labels: { severity: ticket, operation: write }
             exp_annotations:
               summary: "one write in a hundred waits for its quorum for more than 972.8ms"
-              runbook: docs/metrics.md
+              runbook: docs/reference/metrics.md

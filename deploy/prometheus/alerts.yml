@@ -53,7 +53,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail because nodes, memory or disk space are missing"
-          runbook: docs/metrics.md
+          runbook: docs/reference/metrics.md
 
       - alert: ShoalQuotaExceeded
         expr: sum by (credential, quota) (rate(shoal_tenant_quota_exceeded_total[5m])) > 0
@@ -61,7 +61,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "requests of {{ $labels.credential }} keep exceeding the quota {{ $labels.quota }}"
-          runbook: docs/tenants.md
+          runbook: docs/operations/tenants.md
 
       - alert: ShoalSlow
         expr: histogram_quantile(0.99, sum by (le, operation) (rate(shoal_quorum_duration_seconds_bucket[5m]))) > 0.5
@@ -69,7 +69,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "one {{ $labels.operation }} in a hundred waits for its quorum for more than {{ $value | humanizeDuration }}"
-          runbook: docs/metrics.md
+          runbook: docs/reference/metrics.md
 
       # With service discovery, a node that is gone has no `up`.
       - alert: ShoalMemberUnreachable
@@ -85,7 +85,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} keeps restarting"
-          runbook: docs/metrics.md
+          runbook: docs/reference/metrics.md
 
       # The first writes are refused at twice the reserve.
       - alert: ShoalDiskSpaceLow
@@ -114,7 +114,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} uses more than 90% of its memory"
-          runbook: docs/sizing.md
+          runbook: docs/operations/sizing.md
 
       - alert: ShoalCertificateExpiring
         expr: shoal_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -196,7 +196,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} has a partition that was not equal to another replica for {{ $value | humanizeDuration }}"
-          runbook: docs/metrics.md
+          runbook: docs/reference/metrics.md
 
       - alert: ShoalTombstoneGcStalled
         expr: max by (node) (shoal_horizon_awaited_days) > 2
@@ -236,7 +236,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} cannot fetch the keys of a login provider; `shoal status` says why"
-          runbook: docs/login.md
+          runbook: docs/guides/login.md
 
       - alert: ShoalVersionsDiffer
         expr: count(count by (version) (shoal_build_info)) > 1

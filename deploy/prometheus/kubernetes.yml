@@ -1,4 +1,4 @@
-# Prometheus for the Helm release `shoal` in the namespace `default` (docs/kubernetes.md#monitoring). It needs the right
+# Prometheus for the Helm release `shoal` in the namespace `default` (docs/operations/kubernetes.md#monitoring). It needs the right
 # to list and watch pods. tests/kubernetes tests this file.
 global:
   scrape_interval: 15s

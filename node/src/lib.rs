@@ -3,7 +3,7 @@
 //! Shape: one subcommand gives one result. Standard output carries data only (with `--json`, one JSON
 //! document per line); notes and progress go to standard error. Exit codes: 0 ok, 1 failure, 2 usage, 3 not
 //! found, 4 unavailable, 5 conflict, 6 timeout or unknown outcome, 7 auth. Errors read `error[code]: ...`.
-//! Lists of codes: docs/errors.md and, for errors that only the command line meets, docs/cli.md.
+//! Lists of codes: docs/reference/errors.md and, for errors that only the command line meets, docs/reference/cli.md.
 //! Invariants: a command ends silently when the reader of its output has gone; a secret is never printed;
 //! every change is made through the native client, in a session that is kept under a lock.
 #![allow(

@@ -80,7 +80,7 @@ impl Right {
 /// the same first segments: `user:ada` includes `user:ada:lists` and `user:ada/lists`, but not `user:adam`.
 ///
 /// A `write` or `create` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and none below a collection
-/// that it names. It still reads all. In a policy, ` fields=NAME` can follow (docs/write-rules.md).
+/// that it names. It still reads all. In a policy, ` fields=NAME` can follow (docs/guides/write-rules.md).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
@@ -247,7 +247,7 @@ pub struct Credential {
     pub expires_at: Option<WallTime>,
 }
 
-/// The weight and the quotas of all credentials with one name (docs/tenants.md). Each node applies them by itself.
+/// The weight and the quotas of all credentials with one name (docs/operations/tenants.md). Each node applies them by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TenantLimits {
     /// The share of a busy node, relative to other credentials; 1 to 10,000.

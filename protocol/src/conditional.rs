@@ -437,7 +437,7 @@ impl Change {
 }
 
 impl Unmet {
-    /// Returns the stable code for programs. docs/errors.md lists all codes.
+    /// Returns the stable code for programs. docs/reference/errors.md lists all codes.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {

@@ -2,7 +2,7 @@
 //!
 //! Shape: an object is a map, and every other JSON value is one register. Counters show as numbers, sets as arrays and
 //! flags as `true`. Bytes show as `{"base64"}`, with the `content_type` of a value.
-//! Source: docs/documents.md; RFC 7396, "JSON Merge Patch".
+//! Source: docs/guides/documents.md; RFC 7396, "JSON Merge Patch".
 //! Invariant: JSON stays text, so numbers keep their digits.
 
 mod parts;

@@ -1,4 +1,4 @@
-//! Errors of requests, each with a stable code (docs/errors.md).
+//! Errors of requests, each with a stable code (docs/reference/errors.md).
 //!
 //! They are grouped by cause: the request is wrong, the caller's context is wrong, the cluster cannot serve
 //! now, the outcome is unknown. Each variant says what is true now and what the caller can do.
@@ -119,7 +119,7 @@ pub enum RequestError {
         /// The missing grant, as text of `access::Grant`. With `keys=`, the key lacks that prefix. Browsers only display it.
         grant: String,
     },
-    /// The client may write the key, but not in this way (docs/write-rules.md). Nothing changed.
+    /// The client may write the key, but not in this way (docs/guides/write-rules.md). Nothing changed.
     #[error("forbidden: {reason}")]
     Restricted {
         /// The rule that the write breaks.
@@ -169,7 +169,7 @@ pub enum RequestError {
         /// Time to wait in ms.
         retry_after_ms: u32,
     },
-    /// The request would exceed a quota that an operator has set (docs/tenants.md). Nothing changed.
+    /// The request would exceed a quota that an operator has set (docs/operations/tenants.md). Nothing changed.
     #[error("quota `{}` of `{scope}` exceeded: the limit is {limit}", .quota.name())]
     QuotaExceeded {
         /// The kind of quota.
@@ -381,7 +381,7 @@ impl RequestError {
         matches!(self, Self::Limit { limit, max, .. } if limit == "ranges" && *max == CROWDED_GAPS_MAX as u64)
     }
 
-    /// Returns the stable code for programs. docs/errors.md lists all codes.
+    /// Returns the stable code for programs. docs/reference/errors.md lists all codes.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {

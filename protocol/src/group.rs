@@ -257,7 +257,7 @@ impl GroupChange {
 }
 
 impl GroupRefusal {
-    /// Returns the stable code for programs. docs/errors.md lists all codes.
+    /// Returns the stable code for programs. docs/reference/errors.md lists all codes.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {

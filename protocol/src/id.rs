@@ -66,7 +66,7 @@ hex_u64! {
     MetadataId
 }
 
-/// The party that work is charged to: a credential, and one of its subjects (docs/tenants.md).
+/// The party that work is charged to: a credential, and one of its subjects (docs/operations/tenants.md).
 ///
 /// Tenants are compared by credential and then by subject. The weight is not compared.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

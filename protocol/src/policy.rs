@@ -73,7 +73,7 @@ impl Policy {
     /// Validates a file.
     ///
     /// # Errors
-    /// The first setting that breaks a rule of docs/login.md.
+    /// The first setting that breaks a rule of docs/guides/login.md.
     pub fn new(file: PolicyFile) -> Result<Self, PolicyError> {
         validation::validate(file)
     }

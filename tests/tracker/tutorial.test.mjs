@@ -1,4 +1,4 @@
-// Compares the code in docs/tutorial.md with examples/tracker.
+// Compares the code in docs/getting-started/tutorial.md with examples/tracker.
 //
 // Shape: a link to a file stands before each block. The block is the whole file, or with "From" some lines of it.
 
@@ -6,7 +6,8 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 
-const read = (path) => readFileSync(new URL(`../../docs/${path}`, import.meta.url), 'utf8');
+const TUTORIAL = new URL('../../docs/getting-started/tutorial.md', import.meta.url);
+const read = (path) => readFileSync(new URL(path, TUTORIAL), 'utf8');
 const unindented = (code) => code.replace(/^ +/gm, '');
 
 test('the code of the tutorial is that of the example', () => {

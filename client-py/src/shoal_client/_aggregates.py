@@ -1,4 +1,4 @@
-"""Combines the aggregates of pages (docs/reference/queries.md#aggregates). A sum is rounded once, at the end."""
+"""Combines the aggregates of pages (docs/reference/rules/queries.md#aggregates). A sum is rounded once, at the end."""
 
 from __future__ import annotations
 

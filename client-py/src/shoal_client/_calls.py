@@ -1,7 +1,7 @@
 """Decides what to send, and when to send it again. This module does no I/O, so both clients share it.
 
 Shape: a *call* is a generator. It yields steps, and the client performs each one and sends its result back.
-Source: docs/design/requests.md#retries, and docs/formats/http.md for the numbers of a session.
+Source: docs/design/requests.md#retries, and docs/reference/http.md for the numbers of a session.
 Invariants: a write that may be stored is never reported as refused. A write without a number is not repeated once it may be
 stored. A session's number is never used for two operations.
 """

@@ -1,4 +1,4 @@
-"""Addresses, operations and results, and their forms in the JSON API (docs/formats/http.md)."""
+"""Addresses, operations and results, and their forms in the JSON API (docs/reference/http.md)."""
 
 from __future__ import annotations
 
@@ -266,7 +266,7 @@ class Change:
 
 @dataclass(frozen=True)
 class Keyspace:
-    """A keyspace with its settings (docs/modelling.md)."""
+    """A keyspace with its settings (docs/guides/modelling.md)."""
 
     name: str
     settings: Json

@@ -1,4 +1,4 @@
-"""Documents, patches and indexes, and their forms in the JSON API (docs/documents.md)."""
+"""Documents, patches and indexes, and their forms in the JSON API (docs/guides/documents.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors. Each has a code of docs/errors.md."""
+"""Errors. Each has a code of docs/reference/errors.md."""
 
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,4 +1,4 @@
-"""The methods for users and groups. Their results are the JSON of the API (docs/formats/http.md#groups).
+"""The methods for users and groups. Their results are the JSON of the API (docs/reference/http.md#groups).
 
 Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts once.
 """

@@ -1,4 +1,4 @@
-"""Leases on locks (docs/consistent.md#locks).
+"""Leases on locks (docs/guides/consistent.md#locks).
 
 Shape: one call, `Lease._keep`, acquires, renews and releases a lock. It runs in a thread or task of its own, the *keeper*. The
 holder only tells the keeper that it has left, so no cancellation of the holder falls between a request and its response.

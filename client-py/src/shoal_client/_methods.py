@@ -219,7 +219,7 @@ class Methods(Queries, Groups):
     def commit(self, actions: Sequence[Json], *, idempotency_key: str | None = None) -> Call[list[ActionResult]]:
         """Applies up to 100 actions on different keys of consistent keyspaces, all or none. Returns their results in order.
 
-        An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}` (docs/transactions.md). Its `expires_at` is in seconds.
+        An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}` (docs/guides/transactions.md). Its `expires_at` is in seconds.
         Raises `refused` if conditions do not hold, which the error's `unmet` lists, and `conflict` if the keys stay busy.
         After an `UnknownOutcome`, pass the same actions and its `problem["idempotency_key"]` within a minute to learn the outcome.
         """

@@ -42,7 +42,7 @@ class Queries:
         """Yields up to `limit` entries, ordered by the bytes of their collections and keys.
 
         Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the `cursor` of a page, they follow that page.
-        `below` includes the collections below the named one: `site:1:ada` for `site:1` (docs/subtrees.md).
+        `below` includes the collections below the named one: `site:1:ada` for `site:1` (docs/guides/subtrees.md).
         """
         request = scanning(address, below, level=level, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Entry.of_response, limit, cursor)
@@ -81,7 +81,7 @@ class Queries:
         cursor: str | None = None,
         level: Level | None = None,
     ) -> Pages[Document]:
-        """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a quorum read (docs/documents.md).
+        """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a quorum read (docs/guides/documents.md).
 
         `where` has up to 16 conditions, such as `{"done": False, "due": {"ge": 1, "lt": 20}, "customer.city": {"in": ["Oslo"]}}`.
         The operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a path; rows without it are left

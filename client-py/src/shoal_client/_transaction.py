@@ -1,6 +1,6 @@
 """Commits, snapshots, and the loop that reads, computes and commits by versions. This module does no I/O.
 
-Source: docs/transactions.md.
+Source: docs/guides/transactions.md.
 Invariants: all that one run of a function has read existed at one moment. A run is repeated only if it has changed nothing.
 """
 

@@ -300,7 +300,7 @@ impl Client {
     }
 
     /// Changes the weight or the quotas of all tokens and signing keys with this name, and returns the new limits. Every
-    /// reachable node then applies them, also to open connections (docs/tenants.md).
+    /// reachable node then applies them, also to open connections (docs/operations/tenants.md).
     ///
     /// # Errors
     /// `bad_request`: no credential has this name, or a value is out of range. `forbidden` without `admin:*`,

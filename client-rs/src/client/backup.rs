@@ -21,7 +21,7 @@ use crate::error::Error;
 /// One partition of a keyspace, as a backup reads it. This needs the right to read the whole keyspace.
 ///
 /// The first backup takes the `position`, and then runs a `scan` with it. The next one asks for the `changes` since that
-/// position, and reads each of these keys with `get`. All errors are listed in docs/errors.md.
+/// position, and reads each of these keys with `get`. All errors are listed in docs/reference/errors.md.
 #[derive(Clone, Debug)]
 pub struct PartitionReader {
     scan: Scan,

@@ -24,7 +24,7 @@ impl Subtree {
     /// Lists the collections of the subtree whose whole names begin with `prefix`, with their sizes. This reads all of their content.
     ///
     /// # Errors
-    /// `forbidden`: the token may not read the root. For others see docs/errors.md.
+    /// `forbidden`: the token may not read the root. For others see docs/reference/errors.md.
     pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
         self.root().keyspace().collections_below(Some(self.root().name().clone()), prefix.into()).await
     }
@@ -35,7 +35,7 @@ impl Keyspace {
     ///
     /// # Errors
     /// `config`: the layout is `key`. `forbidden`: the token may not read the whole keyspace. For others see
-    /// docs/errors.md.
+    /// docs/reference/errors.md.
     pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
         self.expect_layout(KeyspaceLayout::Collection)?;
         self.collections_below(None, prefix.into()).await

@@ -1,6 +1,6 @@
 //! Documents: JSON objects that merge by field, read and written as `serde` types.
 //!
-//! Source: docs/documents.md.
+//! Source: docs/guides/documents.md.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Document {
     /// Reads the document or plain value; `None` if the key is absent. See [`Snapshot::document`].
     ///
     /// # Errors
-    /// `value` if it cannot be read as `T`. For others see docs/errors.md.
+    /// `value` if it cannot be read as `T`. For others see docs/reference/errors.md.
     pub async fn get<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         self.key.read().await?.document()
     }
@@ -58,7 +58,7 @@ impl Document {
     /// [`Snapshot::put_document`].
     ///
     /// # Errors
-    /// `bad_request` if `document` is not a JSON object. For others see docs/errors.md; `unknown` contains the bound operation.
+    /// `bad_request` if `document` is not a JSON object. For others see docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn put<T: Serialize + ?Sized>(&self, document: &T) -> Result<Written, Error> {
         self.key.operate(whole(document)?).await
     }
@@ -66,7 +66,7 @@ impl Document {
     /// Changes some fields. This creates an absent document, except under `delete_wins`.
     ///
     /// # Errors
-    /// `not_found` under `delete_wins`; `wrong_type` if the key holds a plain value. For others see docs/errors.md; `unknown`
+    /// `not_found` under `delete_wins`; `wrong_type` if the key holds a plain value. For others see docs/reference/errors.md; `unknown`
     /// contains the bound operation.
     pub async fn patch(&self, patch: Patch) -> Result<Written, Error> {
         self.key.operate(patch.into_operation()?).await
@@ -75,7 +75,7 @@ impl Document {
     /// Deletes the document.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         self.key.delete().await
     }

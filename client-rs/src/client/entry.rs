@@ -113,7 +113,7 @@ impl Snapshot {
     /// Applies an operation that is based on this state. Its values keep the `lifetime`, unless they or the handle name another.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if it changes fields of a
+    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if it changes fields of a
     /// document that was absent.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         if self.is_absent() {
@@ -126,7 +126,7 @@ impl Snapshot {
     /// Removes everything that was read.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         self.operate(Operation::Delete).await
     }
@@ -212,7 +212,7 @@ impl Entry {
     /// `expires_in`.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
         self.replace_value(Value::json(json_after(&self.values, value)?)).await
     }
@@ -220,7 +220,7 @@ impl Entry {
     /// Like `replace`, with a value of any content type, which can have its own expiry.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn replace_value(&self, value: Value) -> Result<Written, Error> {
         self.snapshot.operate(nested::wrap(&self.path, Operation::Replace { value })).await
     }
@@ -228,7 +228,7 @@ impl Entry {
     /// Removes the values that were read.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         self.snapshot.operate(nested::wrap(&self.path, Operation::Delete)).await
     }

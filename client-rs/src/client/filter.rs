@@ -1,6 +1,6 @@
 //! Conditions on fields, for queries and conditional patches.
 //!
-//! Source: docs/documents.md.
+//! Source: docs/guides/documents.md.
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::query::{FieldPath, Predicate, Query, QueryError, Term, Test};

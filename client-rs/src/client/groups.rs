@@ -1,6 +1,6 @@
 //! Groups: creates them, invites users, and changes members.
 //!
-//! Source: docs/login.md#groups. Invariant: all attempts of one call count once.
+//! Source: docs/guides/login.md#groups. Invariant: all attempts of one call count once.
 
 use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse};
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};

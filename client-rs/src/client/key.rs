@@ -103,7 +103,7 @@ impl Key {
     /// Reads the content, of any type.
     ///
     /// # Errors
-    /// `stale`, `unavailable` and others: see docs/errors.md.
+    /// `stale`, `unavailable` and others: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<Snapshot, Error> {
         self.read_with(self.options.clone()).await
     }
@@ -123,7 +123,7 @@ impl Key {
     /// `Snapshot::delete`.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         match self.read_before_write().await {
             // An object that is too large to be read must not stay for ever.
@@ -140,7 +140,7 @@ impl Key {
     /// type in one of its fields is repeated after a read.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if the operation changes
+    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if the operation changes
     /// fields of an absent document.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         let conflict = self.info.spec.conflict();

@@ -1,6 +1,6 @@
 //! Locks: a key of a consistent keyspace that one holder has under a lease, which the client renews in the background.
 //!
-//! Source: docs/consistent.md#locks; Kleppmann (2016), "How to do distributed locking", for fencing tokens.
+//! Source: docs/guides/consistent.md#locks; Kleppmann (2016), "How to do distributed locking", for fencing tokens.
 //! Invariant: the holder counts its lease from before it asked for it, so the lease ends here before it ends at any node. The
 //! clocks need not agree, but must run equally fast within a hundredth.
 

@@ -1,4 +1,4 @@
-//! The access policy of the cluster, and the identity of this client under it (docs/login.md).
+//! The access policy of the cluster, and the identity of this client under it (docs/guides/login.md).
 
 use shoal_protocol::access::CallerInfo;
 use shoal_protocol::client::{

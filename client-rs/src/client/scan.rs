@@ -263,7 +263,7 @@ impl Scan {
     /// Continue with `cursor`.
     ///
     /// # Errors
-    /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to sort. For others see docs/errors.md.
+    /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to sort. For others see docs/reference/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
         let Page { rows, cursor, complete, left_out, index, examined } = self.encoded_page().await?;
         let rows = rows.into_iter().filter_map(|row| self.decode(row)).collect::<Result<_, _>>()?;
@@ -296,7 +296,7 @@ impl Scan {
     ///
     /// # Errors
     /// `config` for a query, because its rows can stop matching before they are deleted.
-    /// For others see docs/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
+    /// For others see docs/reference/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
     /// cost, the keys after it are still deleted.
     pub async fn delete(self) -> Result<Count, Error> {
         if self.query()?.reads_fields() {

@@ -1,7 +1,7 @@
 //! The keys of consistent keyspaces: one value with a version, and writes that depend on it.
 //!
 //! Reads and writes of one key are linearizable. They need a majority of its replicas.
-//! Source: docs/consistent.md.
+//! Source: docs/guides/consistent.md.
 
 mod action;
 mod commit;
@@ -89,7 +89,7 @@ impl Versioned {
     /// Reads the newest value.
     ///
     /// # Errors
-    /// `unavailable` and others: see docs/errors.md.
+    /// `unavailable` and others: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<Current, Error> {
         if !self.key.info.spec.kind.has_versions() {
             let reason = format!("keyspace `{}` is not consistent, so it has no versions", self.key.info.name);

@@ -1,7 +1,7 @@
 // The keys, locks and transactions of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
 //
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
-// Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
+// Source: docs/guides/consistent.md, docs/reference/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
 
 import { ShoalError } from './errors.js';
 import { Call, onAbort, sleep } from './http/call.js';

@@ -1,4 +1,4 @@
-// Files in a browser: stored here at once, uploaded in the background, and fetched on demand. Guide: docs/files.md.
+// Files in a browser: stored here at once, uploaded in the background, and fetched on demand. Guide: docs/guides/files.md.
 
 import type { FileInfo, FileOptions } from './files/remote.js';
 import type { Live, Shoal, ShoalError } from './index.js';

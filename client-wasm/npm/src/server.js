@@ -1,7 +1,7 @@
 // The client for servers. It has no replica: each call asks the nodes, by the JSON API.
 //
 // Shape: the methods, options and results are those of the Python client, in camel case. `client-py/tests/cases.json` tests both.
-// Invariant: it needs only `fetch` and WebCrypto. Source: docs/server.md. Types and their documentation: server.d.ts.
+// Invariant: it needs only `fetch` and WebCrypto. Source: docs/guides/server.md. Types and their documentation: server.d.ts.
 
 import { Nodes, Versioned, acquire } from './consistent.js';
 import { ShoalError } from './errors.js';

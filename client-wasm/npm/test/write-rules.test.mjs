@@ -1,4 +1,4 @@
-// The policy of docs/write-rules.md, against a real node.
+// The policy of docs/guides/write-rules.md, against a real node.
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -9,7 +9,7 @@ import { open } from 'shoal-client';
 import { Cluster } from './cluster.mjs';
 import { eventually } from './oidc.mjs';
 
-const [, policy] = readFileSync(new URL('../../../docs/write-rules.md', import.meta.url), 'utf8').match(/```toml\n(.*?)```/s);
+const [, policy] = readFileSync(new URL('../../../docs/guides/write-rules.md', import.meta.url), 'utf8').match(/```toml\n(.*?)```/s);
 const directory = mkdtempSync(join(tmpdir(), 'shoal-write-rules-'));
 writeFileSync(join(directory, 'policy.toml'), `
 issuer.main = { url = "https://id.example.com/", audience = "test" }

@@ -1,4 +1,4 @@
-# docs/kubernetes.md says how to install and operate this chart.
+# docs/operations/kubernetes.md says how to install and operate this chart.
 
 image:
   repository: shoal
@@ -20,12 +20,12 @@ secretName: ""
 #   host  the machine's name, for a cluster with fewer than three zones.
 failureDomain: zone
 
-# For a cluster in several regions, install one release in each (docs/kubernetes.md#regions).
+# For a cluster in several regions, install one release in each (docs/operations/kubernetes.md#regions).
 region: ""
 # Nodes of a running cluster that this release joins, as HOST:PORT. Name two or more.
 join: []
 
-# A node derives the sizes of its caches and queues from the memory limit (docs/sizing.md).
+# A node derives the sizes of its caches and queues from the memory limit (docs/operations/sizing.md).
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
@@ -42,7 +42,7 @@ clusterDomain: cluster.local
 # Their hosts are added to the nodes' certificates.
 webOrigins: []
 
-# Further settings of the nodes (docs/cli.md), such as `log_format: json`.
+# Further settings of the nodes (docs/reference/cli.md), such as `log_format: json`.
 settings: {}
 
 nodeSelector: {}

@@ -1,7 +1,7 @@
 //! `shoal cluster`: chooses the nodes that hold data, and follows the rebalancing.
 //!
 //! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while all requests
-//! are served. `--wait` waits for that, and shows the progress. Source: docs/cli.md#members.
+//! are served. `--wait` waits for that, and shows the progress. Source: docs/reference/cli.md#members.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -291,7 +291,7 @@ pub(super) async fn print(client: &Client, layouts: &Layouts, out: &mut Output) 
         holders.filter_map(|node| node.role.as_ref()).map(|role| (&role.region, &role.zone)).collect();
     if zones.iter().any(|(region, _)| zones.iter().filter(|(other, _)| other == region).count() == 2) {
         out.line("")?;
-        out.line("There are two zones. If one is lost, many keys have no majority: see docs/tuning.md#zones.")?;
+        out.line("There are two zones. If one is lost, many keys have no majority: see docs/operations/tuning.md#zones.")?;
     }
     if layouts.nodes.iter().any(|node| node.staged.is_some()) {
         out.line("")?;

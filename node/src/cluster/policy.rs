@@ -1,4 +1,4 @@
-//! `shoal policy`: applies, shows and checks the access policy (docs/login.md).
+//! `shoal policy`: applies, shows and checks the access policy (docs/guides/login.md).
 //!
 //! `check` connects with the token, so the verdict on it is that of a node. The verdict on an address comes from the
 //! code that nodes use.

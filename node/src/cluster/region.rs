@@ -1,6 +1,6 @@
 //! `shoal region` and `shoal area`: the lag between regions, and changes to where data is stored.
 //!
-//! Source: docs/regions.md. Invariant: `sync` succeeds only if all members whose writes count confirm it in one response.
+//! Source: docs/operations/regions.md. Invariant: `sync` succeeds only if all members whose writes count confirm it in one response.
 
 use std::time::{Duration, Instant};
 
@@ -190,7 +190,7 @@ async fn status(client: &Client, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.document(&document);
     } else if document.regions.is_empty() {
-        return out.line("this cluster names no regions; see docs/regions.md");
+        return out.line("this cluster names no regions; see docs/operations/regions.md");
     }
 
     let mut rows = vec![["REGION", "NODES", "AREAS"].map(str::to_owned).to_vec()];

@@ -2,7 +2,7 @@
 //!
 //! Shape: the policy is applied with this provider's URLs and with its key pinned, so nodes need not reach it. The
 //! file is applied again whenever its content changes.
-//! Source: docs/login.md#the-development-login.
+//! Source: docs/guides/login.md#the-development-login.
 //! Invariants: nodes never serve this login. `shoal dev login` needs the cluster secret, and replaces no real issuer.
 
 mod provider;

@@ -1,6 +1,6 @@
 //! The errors of commands: a code, a message, an optional hint and an exit code.
 //!
-//! The codes of the client and the cluster come from `shoal_client`; docs/cli.md lists the others, which are
+//! The codes of the client and the cluster come from `shoal_client`; docs/reference/cli.md lists the others, which are
 //! the constants here.
 
 use std::path::Path;
@@ -290,13 +290,13 @@ mod tests {
 
     #[test]
     fn docs_list_every_code_of_the_command_line_with_its_exit_code() {
-        let document = include_str!("../../../docs/cli.md");
+        let document = include_str!("../../../docs/reference/cli.md");
         let of_this_machine = [USAGE, NOT_FOUND, IO, PORT_IN_USE, LISTEN, DATA_DIR, DAMAGED, SYSTEM, ENDED];
         for FailureCode { name: code, exit } in
             of_this_machine.into_iter().chain([INCOMPLETE, INPUT, IMPORT, BACKUP, NOT_EMPTY, NOT_RECOVERED])
         {
             let row = document.lines().find(|line| line.starts_with(&format!("| `{code}` |")));
-            let row = row.unwrap_or_else(|| panic!("{code} is not in docs/cli.md"));
+            let row = row.unwrap_or_else(|| panic!("{code} is not in docs/reference/cli.md"));
             assert!(row.ends_with(&format!("| {exit} |")), "{row}");
         }
     }

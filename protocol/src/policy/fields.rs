@@ -1,7 +1,7 @@
 //! Field sets: the fields that a grant with `fields=NAME` may write, with their types and limits.
 //!
 //! Shape: a tree of names. A leaf is a *listed* field with its rule, and an inner node a *parent*.
-//! Source: docs/write-rules.md. Invariant: no listed field lies inside another.
+//! Source: docs/guides/write-rules.md. Invariant: no listed field lies inside another.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The settings of a policy, as an operator writes them in TOML (docs/login.md#the-policy-file).
+//! The settings of a policy, as an operator writes them in TOML (docs/guides/login.md#the-policy-file).
 //!
 //! An unknown setting is an error, because a misspelled `require` would admit everybody.
 

@@ -1,7 +1,7 @@
 //! Turns a `PolicyFile` into a `Policy`, or names the first setting that is invalid.
 //!
 //! Each grant is compared with all others, because one user can hold any combination of roles.
-//! Source: docs/login.md#the-policy-file.
+//! Source: docs/guides/login.md#the-policy-file.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;

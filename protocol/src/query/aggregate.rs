@@ -1,7 +1,7 @@
 //! Aggregates: `sum`, `min` and `max` of a field, over the rows that match.
 //!
 //! Shape: each row has `Subtotals`, which merge into those of a range, a page and the whole result. They are computed from
-//! the document as a read shows it, so a field with siblings counts once. Source: docs/reference/queries.md#aggregates.
+//! the document as a read shows it, so a field with siblings counts once. Source: docs/reference/rules/queries.md#aggregates.
 //! Invariant: sums are exact, so their value does not depend on how rows are divided into pages.
 
 use std::fmt;

@@ -1,6 +1,6 @@
 //! Names: types and functions use the words of the glossary, and files are named after their content.
 //!
-//! Source: docs/glossary.md. A word is a part of an identifier (`leader_id`, `LeaderId`);
+//! Source: docs/reference/glossary.md. A word is a part of an identifier (`leader_id`, `LeaderId`);
 //! comments may say "leaderless".
 
 use std::collections::BTreeMap;

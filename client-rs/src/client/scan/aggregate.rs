@@ -1,6 +1,6 @@
 //! Counts and aggregates: nodes compute them for each page, and the client combines the pages.
 //!
-//! Source: docs/reference/queries.md#aggregates.
+//! Source: docs/reference/rules/queries.md#aggregates.
 
 use serde::de::DeserializeOwned;
 use shoal_protocol::client::{Cursor, SCAN_LIMIT_MAX};
@@ -26,7 +26,7 @@ impl Scan {
     /// Counts the rows, up to the `limit`.
     ///
     /// # Errors
-    /// See docs/errors.md.
+    /// See docs/reference/errors.md.
     pub async fn count(self) -> Result<Count, Error> {
         Ok(self.aggregate(&[]).await?.count)
     }
@@ -35,7 +35,7 @@ impl Scan {
     ///
     /// # Errors
     /// `bad_query`, also with a `limit`, because the rows are read in any order. `limit` if a sum has more than 400 digits
-    /// on one side of its point, or `Min` or `Max` meets a term of more than 4 KiB. For others see docs/errors.md.
+    /// on one side of its point, or `Min` or `Max` meets a term of more than 4 KiB. For others see docs/reference/errors.md.
     pub async fn aggregate(self, aggregates: &[(AggregateFunction, &str)]) -> Result<Aggregates, Error> {
         if self.limit.is_some() && !aggregates.is_empty() {
             let reason = "aggregates cover all matching rows; remove the limit".into();

@@ -22,7 +22,7 @@ impl Set {
     /// Returns the elements. An absent set is empty.
     ///
     /// # Errors
-    /// `wrong_type`, `type_conflict`, or the read failed: see docs/errors.md.
+    /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<BTreeSet<Element>, Error> {
         match self.key.read().await?.view_at(&self.path, TypeTag::Set)? {
             Some(View::Set(elements)) => Ok(elements.into_iter().collect()),
@@ -41,7 +41,7 @@ impl Set {
     /// Adds `element`.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn add<T: IntoElement>(&self, element: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
         self.operate(Operation::SetAdd { element: element.into_element() })
     }
@@ -49,7 +49,7 @@ impl Set {
     /// Reads the set and removes `element`. A concurrent add survives.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn remove<T: IntoElement>(&self, element: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
         self.operate(Operation::SetRemove { element: element.into_element() })
     }
@@ -57,7 +57,7 @@ impl Set {
     /// Reads the set and removes all its elements. Concurrent adds survive.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn clear(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::SetClear)
     }
@@ -76,7 +76,7 @@ impl Map {
     /// types. An absent map is empty.
     ///
     /// # Errors
-    /// `wrong_type`, `type_conflict`, or the read failed: see docs/errors.md.
+    /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<BTreeMap<String, Vec<View>>, Error> {
         match self.key.read().await?.view_at(&self.path, TypeTag::Map)? {
             Some(View::Map(fields)) => Ok(fields.into_iter().collect()),
@@ -87,7 +87,7 @@ impl Map {
     /// Reads the map and removes the content of `field`, of all types.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn remove<T: Into<String>>(&self, field: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
         self.operate(Operation::MapRemove { field: field.into() })
     }
@@ -95,7 +95,7 @@ impl Map {
     /// Reads the map and removes its whole content.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn delete(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::Delete)
     }

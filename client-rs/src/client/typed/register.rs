@@ -21,7 +21,7 @@ impl Register {
     /// Reads the register. An absent register has no values.
     ///
     /// # Errors
-    /// `wrong_type`, `type_conflict`, or the read failed: see docs/errors.md.
+    /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<Entry, Error> {
         Entry::new(self.key.read().await?, self.path.clone())
     }
@@ -30,7 +30,7 @@ impl Register {
     ///
     /// # Errors
     /// `bad_request` in a `siblings` keyspace, where a write must say which values it replaces: use `read`
-    /// and `replace`, `update`, or `add_sibling`. For others see docs/errors.md; `unknown` contains the bound
+    /// and `replace`, `update`, or `add_sibling`. For others see docs/reference/errors.md; `unknown` contains the bound
     /// operation.
     pub fn put<T: Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<Written, Error>> + use<T> {
         let put = value::json(value).map(|value| self.put_value(value));
@@ -53,7 +53,7 @@ impl Register {
     /// Adds `value` as JSON, and keeps the existing values.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn add_sibling<T: Serialize + ?Sized>(
         &self,
         value: &T,
@@ -74,7 +74,7 @@ impl Register {
     /// exactly those by the result. It expires with the last of them, unless the handle has `expires_in`.
     ///
     /// # Errors
-    /// `value` if a value cannot be read as `T`. For others see docs/errors.md; `unknown` contains the bound
+    /// `value` if a value cannot be read as `T`. For others see docs/reference/errors.md; `unknown` contains the bound
     /// operation.
     pub async fn update<T: Serialize + DeserializeOwned>(
         &self,
@@ -88,7 +88,7 @@ impl Register {
     /// Reads the register and removes its values.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn delete(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::Delete)
     }

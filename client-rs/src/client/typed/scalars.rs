@@ -18,7 +18,7 @@ impl Counter {
     /// Returns the value. An absent counter is 0.
     ///
     /// # Errors
-    /// `wrong_type`, `type_conflict`, or the read failed: see docs/errors.md.
+    /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<i64, Error> {
         match self.key.read().await?.view_at(&self.path, TypeTag::Counter)? {
             Some(View::Counter(value)) => Ok(value),
@@ -29,7 +29,7 @@ impl Counter {
     /// Adds `by`, which may be negative.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn add(&self, by: i64) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::CounterAdd { by })
     }
@@ -37,7 +37,7 @@ impl Counter {
     /// Reads the counter and subtracts its value. Concurrent additions survive.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn reset(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::CounterReset)
     }
@@ -54,7 +54,7 @@ impl Flag {
     /// Returns whether the flag is enabled. An absent flag is not.
     ///
     /// # Errors
-    /// `wrong_type`, `type_conflict`, or the read failed: see docs/errors.md.
+    /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<bool, Error> {
         Ok(self.key.read().await?.view_at(&self.path, TypeTag::Flag)? == Some(View::Flag(true)))
     }
@@ -62,7 +62,7 @@ impl Flag {
     /// Enables the flag.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn enable(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::Enable)
     }
@@ -70,7 +70,7 @@ impl Flag {
     /// Reads the flag and disables it. A concurrent enable wins.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation.
     pub fn disable(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::Disable)
     }

@@ -37,7 +37,7 @@ impl Client {
     ///
     /// # Errors
     /// `refused` names each action whose condition does not hold. `conflict`: other requests kept the keys busy. After
-    /// `unknown`, all actions or none have happened. See docs/errors.md for others.
+    /// `unknown`, all actions or none have happened. See docs/reference/errors.md for others.
     pub async fn commit(&self, actions: impl IntoIterator<Item = Action>) -> Result<Vec<ActionResult>, Error> {
         self.engine.commit(&Vec::from_iter(actions), None).await
     }

@@ -1,4 +1,4 @@
-// Files for servers, as `Client.files` returns them. Guide: docs/files.md.
+// Files for servers, as `Client.files` returns them. Guide: docs/guides/files.md.
 
 export interface FileInfo {
   /** The `prefix` and 96 hex digits, which end with a digest of the content, name and type. Store it in a document. */

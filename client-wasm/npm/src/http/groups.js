@@ -1,7 +1,7 @@
 // The requests that concern users and groups, of servers and of pages. Their results are the JSON of the API.
 //
 // Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts once.
-// Source: docs/formats/http.md#groups. Types and their documentation: server.d.ts.
+// Source: docs/reference/http.md#groups. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
 import { isText, randomHex, stringify } from '../values/json.js';

@@ -2,7 +2,7 @@
 //
 // Shape: `send(body)` posts to `/v1/transaction` until there is a verdict, and resolves to the response or throws a `ShoalError`.
 // Invariants: all that one run of a function has read existed at one moment. A run is repeated only if it has changed nothing.
-// Source: docs/transactions.md. Types and their documentation: consistent.d.ts.
+// Source: docs/guides/transactions.md. Types and their documentation: consistent.d.ts.
 
 import { ShoalError } from '../errors.js';
 import { Query } from '../query/query.js';

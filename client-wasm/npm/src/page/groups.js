@@ -1,6 +1,6 @@
 // The user and the user's groups, by the JSON API. Both are stored for starts without a network.
 //
-// Source: docs/browser.md. Types and their documentation: index.d.ts.
+// Source: docs/guides/browser.md. Types and their documentation: index.d.ts.
 
 import { ShoalError } from '../errors.js';
 import { only } from '../http/call.js';

@@ -1,7 +1,7 @@
 // Checks a query, and evaluates it on the rows of this tab.
 //
 // Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json` tests both.
-// Source: `protocol/src/query.rs`, docs/documents.md.
+// Source: `protocol/src/query.rs`, docs/guides/documents.md.
 
 import { ShoalError } from '../errors.js';
 import { isObject, isText, utf8 } from '../values/json.js';

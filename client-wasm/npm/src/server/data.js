@@ -1,7 +1,7 @@
 // Addresses, operations and results of the client for servers, and their forms in the JSON API.
 //
 // Shape: `at` is an encoded address. `exactValues` has the exact value of each entry and document with long numbers.
-// Source: docs/formats/http.md. Types and their documentation: server.d.ts.
+// Source: docs/reference/http.md. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
 import { copyOf, encodeAddress } from '../http/transaction.js';

@@ -2,7 +2,7 @@
 //
 // Shape: a *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number of its last write to each key;
 // `null` if that write may be in flight, so that the key needs another session.
-// Source: docs/formats/http.md. Invariant: a session's number is never used for two operations.
+// Source: docs/reference/http.md. Invariant: a session's number is never used for two operations.
 
 import { ShoalError } from '../errors.js';
 import { UnknownOutcome } from '../http/call.js';

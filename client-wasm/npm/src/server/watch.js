@@ -1,7 +1,7 @@
 // Reads the server-sent events of a watch, and continues after the last one at any node.
 //
 // Invariant: the stream is read only while the application waits for a change. So slow work needs no memory, and is no silence of the node.
-// Source: docs/formats/http.md. Types and their documentation: server.d.ts.
+// Source: docs/reference/http.md. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
 import { Call, onAbort, sleep } from '../http/call.js';

@@ -2,7 +2,7 @@
 //!
 //! Shape: the accounts of all subjects of a credential share one `CredentialAccount`, across the event loops. Work that
 //! has a tenant but no account, such as that of a replica, reports through a `Meter`.
-//! Source: docs/tenants.md.
+//! Source: docs/operations/tenants.md.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering::Relaxed};

@@ -1,6 +1,6 @@
 //! The largest collections on this node, and the warnings of one that outgrows it or is hot.
 //!
-//! Units: uncompressed bytes. Source: docs/modelling.md#the-largest-collection.
+//! Units: uncompressed bytes. Source: docs/guides/modelling.md#the-largest-collection.
 
 use std::cmp::Reverse;
 

@@ -1,7 +1,7 @@
 //! Explains a key: collects every holder's object, and the hints that are kept for a holder.
 //!
 //! Shape: the holders are asked as for a read. All nodes of the area are asked for hints, once for each holder. Source:
-//! docs/cli.md#repair.
+//! docs/reference/cli.md#repair.
 //! Invariant: a holder that does not respond, or refuses to show its object, is listed with the reason.
 
 use bytes::Bytes;

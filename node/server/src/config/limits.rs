@@ -44,7 +44,7 @@ pub struct LinkLimits {
 impl ServerLimits {
     /// Returns the defaults for a process that can use `memory_bytes`, with its data on a filesystem of `disk_bytes`. `None` stands
     /// for an unknown size. Objects and pages together take 5/16 of a small memory and 3/32 of a large one. The rest is for
-    /// the kernel's page cache, and for other nodes on the same machine (docs/tuning.md#memory).
+    /// the kernel's page cache, and for other nodes on the same machine (docs/operations/tuning.md#memory).
     #[must_use]
     pub fn for_machine(memory_bytes: Option<u64>, disk_bytes: Option<u64>) -> Self {
         let mut limits = memory_bytes.map_or_else(Self::default, Self::for_memory);

@@ -5,8 +5,8 @@
 //! returned as records, the same as `shoal export` prints, or as documents. `/v1/query` finds them by their fields.
 //! Contexts travel in the header `Shoal-Context`, large ones in the record only. A write with a
 //! `Shoal-Session` counts once, however often it is sent.
-//! Source: docs/formats/http.md, modelled on Riak's API. `openapi.json` describes each route of `table`.
-//! Invariant: every error is a `Problem` with a code from docs/errors.md.
+//! Source: docs/reference/http.md, modelled on Riak's API. `openapi.json` describes each route of `table`.
+//! Invariant: every error is a `Problem` with a code from docs/reference/errors.md.
 
 mod accept;
 mod access;
@@ -300,7 +300,7 @@ const TRANSACTION: &str = "/v1/transaction";
 const DESCRIPTION: &str = include_str!("api/openapi.json");
 /// The same API, described for people. Tests check that it names every operation and parameter.
 #[cfg(test)]
-const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/http.md");
 /// Largest body in bytes: a value of the largest size, and what surrounds it.
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// The same for the values of a transaction.

@@ -3,7 +3,7 @@
 //! Shape: each metric of the status becomes a gauge of the same name, unless `FAMILIES` describes it
 //! otherwise. Values have base units, which are part of the names.
 //! Invariants: labels contain only names of this program, nodes and credentials, never data, because metrics are kept
-//! for long and read by people without access to the data. Every metric is in docs/metrics.md.
+//! for long and read by people without access to the data. Every metric is in docs/reference/metrics.md.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -140,7 +140,7 @@ impl NodeCollector {
     }
 }
 
-/// Returns the description of a metric in docs/metrics.md, to which `metrics.txt` links.
+/// Returns the description of a metric in docs/reference/metrics.md, to which `metrics.txt` links.
 fn documented_help(name: &str) -> Option<&'static str> {
     let quoted = format!("`shoal_{name}`");
     include_str!("metrics.txt").lines().find_map(|row| {

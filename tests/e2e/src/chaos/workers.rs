@@ -211,6 +211,6 @@ pub(super) const KEYSPACE: &str = "app";
 const KEY: &str = "all";
 /// Number of operations after which the clients go on to new places, one of each kind.
 const OPERATIONS_PER_PLACE: u64 = 200;
-/// Exit codes of docs/errors.md.
+/// Exit codes of docs/reference/errors.md.
 const UNAVAILABLE: u8 = 4;
 const TIMEOUT_OR_UNKNOWN: u8 = 6;

@@ -155,7 +155,7 @@ impl NumberedWriter {
 
 impl Sim {
     /// Repeats the numbered writes that have no ack. Only the limits of an object may refuse one for ever, or the
-    /// date that it got while most clocks were far ahead (docs/guarantees.md).
+    /// date that it got while most clocks were far ahead (docs/reference/guarantees.md).
     pub(super) fn settle_numbered(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let waiting = self.numbered.waiting();

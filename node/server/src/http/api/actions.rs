@@ -2,7 +2,7 @@
 //!
 //! Shape: `{"idempotency_key"?, "actions": [{"at": ADDRESS, ...}]}`, or only the list. A write has the members of the same
 //! operation on one key.
-//! Source: docs/formats/http.md#transactions.
+//! Source: docs/reference/http.md#transactions.
 
 use axum::http::StatusCode;
 use serde::Serialize;

@@ -2,7 +2,7 @@
 //!
 //! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after `restarted` all rows follow again.
 //! `error` has a problem, and ends the stream. An id is the position of the watch. That of a keyspace is long, so it is sent at
-//! most once in `POSITION_EVERY` while small keys change. Source: docs/formats/http.md.
+//! most once in `POSITION_EVERY` while small keys change. Source: docs/reference/http.md.
 //! Invariants: an id follows all events that its position has passed. A stream is never silent for longer than `HEARTBEAT`.
 
 use std::convert::Infallible;

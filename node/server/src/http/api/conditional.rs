@@ -2,7 +2,7 @@
 //!
 //! Shape: the version of a key is its `ETag`. A write names its condition in `If-Match` or `If-None-Match`, or in members of its
 //! JSON operation. A condition that does not hold is refused with 412, other refusals with 409.
-//! Source: docs/formats/http.md#consistent-keyspaces; RFC 9110 §13.
+//! Source: docs/reference/http.md#consistent-keyspaces; RFC 9110 §13.
 //! Invariant: a condition is never ignored. A keyspace that cannot check it refuses the request.
 
 use std::num::NonZeroU32;

@@ -1,7 +1,7 @@
 //! Writes of documents: a whole document, a merge patch, or a list of operations on fields.
 //!
 //! Shape: the JSON stays text until the keyspace is known. A keyspace that merges gets the parts of a patch; a consistent
-//! one gets the text. Source: docs/formats/http.md#documents-and-queries.
+//! one gets the text. Source: docs/reference/http.md#documents-and-queries.
 //! Invariant: the parts count in the client's share of the memory, because each repeats the names above it.
 
 use axum::body::Bytes;

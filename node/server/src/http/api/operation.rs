@@ -3,7 +3,7 @@
 //! Shape: an object with one member, named after the operation, and optionally `path` for a field of a map:
 //! `{"counter_add": 2}`, `{"set_add": "milk", "path": ["basket"]}`, `{"flag": true}`, `{"put": {"any": "JSON"}}`,
 //! `{"delete": true}`. Elements of sets are strings, whole numbers or `{"base64"}`.
-//! The names are those of `OperationKind`. A test compares `openapi.json` and docs/formats/http.md with them.
+//! The names are those of `OperationKind`. A test compares `openapi.json` and docs/reference/http.md with them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -292,7 +292,7 @@ mod tests {
         }
 
         for name in names() {
-            assert!(MANUAL.contains(&format!(r#"`{{"{name}": "#)), "docs/formats/http.md lacks `{name}`");
+            assert!(MANUAL.contains(&format!(r#"`{{"{name}": "#)), "docs/reference/http.md lacks `{name}`");
         }
 
         let types = json!(TypeTag::ALL.map(|tag| tag.to_string()));

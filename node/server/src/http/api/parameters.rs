@@ -1,7 +1,7 @@
 //! The query parameters of requests. Unknown parameters are refused.
 //!
 //! A new parameter needs a field here and in the request of `shoal_protocol::client` that carries it to the node.
-//! A test compares `openapi.json` and docs/formats/http.md with these fields.
+//! A test compares `openapi.json` and docs/reference/http.md with these fields.
 
 use std::num::NonZeroU32;
 
@@ -255,7 +255,7 @@ mod tests {
 
                 for name in described {
                     let is_named = MANUAL.contains(&format!("`{name}`")) || MANUAL.contains(&format!("`{name}="));
-                    assert!(is_named, "docs/formats/http.md lacks `{name}`");
+                    assert!(is_named, "docs/reference/http.md lacks `{name}`");
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! `/v1/policy`: shows the access policy, and explains what it lets a user do.
 //!
-//! Source: docs/formats/http.md#users-and-the-policy.
+//! Source: docs/reference/http.md#users-and-the-policy.
 
 use std::sync::Arc;
 

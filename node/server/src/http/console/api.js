@@ -1,4 +1,4 @@
-// Requests to the node that served this page (docs/formats/http.md). The node checks the rights of the token.
+// Requests to the node that served this page (docs/reference/http.md). The node checks the rights of the token.
 
 const TOKEN = 'shoal-token';
 // Longer than the node's own deadline, so that its response says what went wrong.

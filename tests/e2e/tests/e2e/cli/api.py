@@ -453,7 +453,7 @@ def main():
     # The node has exactly the metrics that are documented.
     kinds = [line.split()[2:4] for line in metrics.splitlines() if line.startswith("# TYPE ")]
     served = {name + {"counter": "_total", "info": "_info"}.get(kind, "") for name, kind in kinds}
-    documented = set(re.findall(r"`(shoal_\w+)`", (DOCS / "metrics.md").read_text()))
+    documented = set(re.findall(r"`(shoal_\w+)`", (DOCS / "reference/metrics.md").read_text()))
     assert served == documented, f"not documented: {served - documented}; not there: {documented - served}"
     assert '\nshoal_replica_duration_seconds_count{node="n2"} ' in metrics, metrics
     hottest = shoal.call("GET", "/v1/collections")[1]["hottest"][0]

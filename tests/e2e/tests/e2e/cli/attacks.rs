@@ -22,7 +22,7 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// Returns the error code in the body, as listed in docs/errors.md.
+    /// Returns the error code in the body, as listed in docs/reference/errors.md.
     fn code(&self) -> String {
         assert!(self.head.contains("application/problem+json"), "{self:?}");
         let problem: Value = serde_json::from_str(&self.body).unwrap();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::program::{Dev, Done, Place, Ports};
 
 fn example() -> &'static str {
-    let guide = include_str!("../../../../../docs/login.md");
+    let guide = include_str!("../../../../../docs/guides/login.md");
     guide.split("```").find_map(|block| block.strip_prefix("toml")).unwrap()
 }
 

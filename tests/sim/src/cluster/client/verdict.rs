@@ -130,7 +130,7 @@ fn lacks_only_unacknowledged(task: &Task, found: &[u8]) -> bool {
 
 /// Reports errors that a correct client must never get. `task` is `None` if the operation has already ended.
 pub(super) fn judge(world: &mut World, error: &RequestError, task: Option<&Task>) {
-    // A read can show an unacknowledged write whose only copy is then lost (docs/guarantees.md).
+    // A read can show an unacknowledged write whose only copy is then lost (docs/reference/guarantees.md).
     if let RequestError::ContextLost { object } = error
         && world.loses_a_disk()
         && task.is_none_or(|task| lacks_only_unacknowledged(task, object))

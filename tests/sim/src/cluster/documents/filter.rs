@@ -1,6 +1,6 @@
 //! Random queries, and their meaning. The evaluation shares no code with `protocol::query`.
 //!
-//! Source: docs/documents.md.
+//! Source: docs/guides/documents.md.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;

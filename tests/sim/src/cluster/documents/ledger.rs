@@ -185,7 +185,7 @@ impl Document {
     }
 
     /// Returns the settled additions to `field` that `writes` bring along, in the running totals of their sessions. A read that
-    /// spans both patches can lack the other parts of the earlier one (docs/guarantees.md).
+    /// spans both patches can lack the other parts of the earlier one (docs/reference/guarantees.md).
     fn carried(&self, writes: Edits, field: &str) -> Edits {
         let adder = |write: &Edit| {
             write.binding.as_ref()?.session.filter(|_| matches!(write.part(field), Some(FieldEdit::Add(_))))
