@@ -3,7 +3,7 @@
 #   docker compose up                      starts them, and prints links, the cluster's URL and a first command
 #   echo COMPOSE_PROFILES=five >> .env     makes later commands, including `down`, cover five nodes
 #
-# docker-compose.scale.yml starts any number of nodes, for programs in containers.
+# deploy/compose/docker-compose.scale.yml starts any number of nodes, for programs in containers.
 #
 # Nodes talk to each other on the network `ring`, and to clients on `edge`. So clients still reach a node that
 # is disconnected from `ring`, as in a real network partition. Data is in named volumes. The cluster secret is

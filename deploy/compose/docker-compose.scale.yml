@@ -1,23 +1,25 @@
 # Any number of equal nodes, for programs in containers:
 #
-#   docker compose -f docker-compose.scale.yml up --build --scale node=5
+#   docker compose -p shoal -f deploy/compose/docker-compose.scale.yml up --build --scale node=5
 #
 # The cluster is formed when $SHOAL_EXPECT nodes (3) have started. Later nodes join by themselves. Programs on
-# the network `shoal_clients` reach the nodes at node:7400 (`shoal` is the name of this directory). Before you
+# the network `shoal_clients` reach the nodes at node:7400 (`shoal` is the project's name, given by -p). Before you
 # scale down, remove the nodes with the highest numbers from the cluster, one after the other:
 #
-#   docker compose -f docker-compose.scale.yml exec node shoal cluster leave shoal-node-5 --wait
+#   docker compose -p shoal -f deploy/compose/docker-compose.scale.yml exec node shoal cluster leave shoal-node-5 --wait
 #
 # Use this only for trials. The data of a node is deleted with its container: `docker compose stop` keeps it,
 # `down` does not. The nodes of docker-compose.yml keep their data, and clients outside of containers can reach
 # them.
+#
+# Compose looks for `.env` beside this file. To use that of the root, add `--env-file .env`.
 
 services:
   secret:
-    extends: { file: docker-compose.yml, service: secret }
+    extends: { file: ../../docker-compose.yml, service: secret }
 
   node:
-    build: { context: ., target: "${SHOAL_BUILD_TARGET:-runtime}" }
+    build: { context: ../.., target: "${SHOAL_BUILD_TARGET:-runtime}" }
     image: "shoal:${SHOAL_TAG:-dev}"
     restart: unless-stopped
     depends_on: { secret: { condition: service_completed_successfully } }

@@ -1,15 +1,17 @@
 # Nine nodes in the regions eu, us and ap (docs/operations/regions.md), at 127.0.0.1:7400 to 7408:
 #
-#   export COMPOSE_FILE=docker-compose.regions.yml COMPOSE_PROJECT_NAME=regions PATH="$PWD/deploy/compose:$PATH"
+#   export COMPOSE_FILE=deploy/compose/docker-compose.regions.yml COMPOSE_PROJECT_NAME=regions PATH="$PWD/deploy/compose:$PATH"
 #   docker compose up --detach --wait
 #   shoal keyspace create shop --conflict delete_wins --regions eu,us,ap
 #   shoal region status
 #   docker compose pause n3 n6 n9      the region ap fails; `unpause` brings it back
 #
 # The links have no delay. For that, use `shoal dev --regions eu,us,ap`.
+#
+# Compose looks for `.env` beside this file. To use that of the root, add `--env-file .env`.
 
 x-node: &node
-  build: { context: ., target: "${SHOAL_BUILD_TARGET:-runtime}" }
+  build: { context: ../.., target: "${SHOAL_BUILD_TARGET:-runtime}" }
   image: "shoal:${SHOAL_TAG:-dev}"
   restart: unless-stopped
   depends_on: { secret: { condition: service_completed_successfully } }
@@ -24,7 +26,7 @@ x-environment: &environment
 
 services:
   secret:
-    extends: { file: docker-compose.yml, service: secret }
+    extends: { file: ../../docker-compose.yml, service: secret }
 
   # Runs the commands of deploy/compose/shoal.
   cli:
