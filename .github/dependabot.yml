@@ -1,4 +1,4 @@
-# Updates of dependencies (CONTRIBUTING.md#hosted-ci).
+# Updates of dependencies (.github/CONTRIBUTING.md#hosted-ci).
 version: 2
 updates:
   - package-ecosystem: cargo

@@ -4,7 +4,7 @@ labels: [bug]
 body:
   - type: markdown
     attributes:
-      value: Report vulnerabilities privately, as SECURITY.md describes. Remove secrets and tokens from all that you paste.
+      value: Report vulnerabilities privately, as .github/SECURITY.md describes. Remove secrets and tokens from all that you paste.
   - type: textarea
     attributes:
       label: What happened, and what did you expect?

@@ -1,4 +1,4 @@
-# Searches for new failures (CONTRIBUTING.md#hosted-ci).
+# Searches for new failures (.github/CONTRIBUTING.md#hosted-ci).
 name: Nightly
 
 on:

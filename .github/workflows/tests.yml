@@ -1,4 +1,4 @@
-# Runs the landing tier (CONTRIBUTING.md#hosted-ci).
+# Runs the landing tier (.github/CONTRIBUTING.md#hosted-ci).
 name: Tests
 
 on:

@@ -19,6 +19,9 @@ const CODE_OR_LINK = /^ *```[^]*?^ *```|`[^`\n]*`|\]\(([^\s:#)]+)(#[^)]*)?\)/gm;
 
 if (process.argv[2] === 'supports') process.exit(0);
 
+// mdBook starts this program in docs/.
+process.chdir('..');
+
 const [, book] = await json(process.stdin);
 const tracked = execFileSync('git', ['ls-files', '-z', '--cached', '--others', '--exclude-standard'], { encoding: 'utf8' }).split('\0');
 const pages = new Map(chaptersOf(book.items).map((page) => [join('docs', page.source_path), page]));
@@ -62,11 +65,11 @@ function resolve(from, link) {
   return sitePath(file);
 }
 
-/** Returns where a file lies in the site. Names of source files lose their dots, because web servers hide files such as `.env`. */
+/** Returns where a file lies in the site. Source files and `.github` lose their dots, because web servers hide files such as `.env`. */
 function sitePath(file) {
   const page = file.replace(/README\.md$/, 'index.md');
   if (file.startsWith('docs/')) return relative('docs', page);
-  return file.endsWith('.md') ? `repository/${page}` : `source/${file.replaceAll('.', '_')}.md`;
+  return file.endsWith('.md') ? `repository/${page.replace(/^\./, '_')}` : `source/${file.replaceAll('.', '_')}.md`;
 }
 
 function add(parent, file, name) {

@@ -70,7 +70,8 @@ fn paths(text: &str, first_line: usize) -> impl Iterator<Item = (usize, String)>
         let is_page = name.starts_with(char::is_uppercase) && name.contains(".md");
         // Other words that begin like this are addresses in the keyspace `docs`.
         let is_in_docs = word.starts_with("docs/") && (name.contains('.') || folder == "docs/decisions");
-        is_in_docs || (is_page && !folder.starts_with(['/', '.']))
+        let is_from_root = !["/", "./", "../"].iter().any(|start| word.starts_with(start));
+        is_in_docs || (is_page && is_from_root)
     };
     text.lines().enumerate().flat_map(move |(index, line)| {
         let words = line.split(move |c| !is_part(c)).map(|word| word.trim_end_matches('.')).filter(is_citation);
@@ -169,6 +170,7 @@ mod tests {
             found("node/core/src/cluster/ring.rs", "let x = \"docs/none.md\"; // https://example.org/docs/none.md")
                 .is_empty()
         );
+        assert_eq!(found("scripts/a", "# See .github/RINGS.md, not ../RINGS.md.").len(), 1);
         assert!(found("examples/a.py", "shoal.get('docs/todos/7')").is_empty());
         assert_eq!(found("deploy/alerts.yml", "runbook: docs/none.md").len(), 1);
     }
