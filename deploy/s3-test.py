@@ -23,7 +23,7 @@ KEY, SECRET = "GK" + "1" * 24, "2" * 64
 class Garage(cluster.Process):
     """One node of an S3 server."""
 
-    command = [cluster.ROOT / "target/s3/bin/garage", "-c", "garage.toml"]
+    command = (cluster.ROOT / "target/s3/bin/garage", "-c", "garage.toml")
 
     def __init__(self, place):
         self.port = cluster.free_ports(2)
@@ -77,7 +77,7 @@ class Garage(cluster.Process):
 def shoal(words, fails_with=None, lines=None, **variables):
     """Returns the JSON documents of a command."""
     command = [cluster.Cluster.program, *words.split(), "--json"]
-    done = subprocess.run(command, input=lines, env=os.environ | variables, capture_output=True, text=True)
+    done = subprocess.run(command, input=lines, env=os.environ | variables, capture_output=True, text=True, check=False)
     assert done.returncode and fails_with in done.stderr if fails_with else not done.returncode, (words, done.stderr)
     return [json.loads(line) for line in done.stdout.splitlines()]
 

@@ -31,7 +31,7 @@ class Files(unittest.TestCase):
             # systemd checks that the program exists.
             path = pathlib.Path(place, "shoal.service")
             path.write_text(unit.replace("/usr/local/bin/shoal", str(cluster.Cluster.program)))
-            said = subprocess.run(["systemd-analyze", "verify", "--man=no", path], capture_output=True, text=True)
+            said = subprocess.run(["systemd-analyze", "verify", "--man=no", path], capture_output=True, text=True, check=False)
         self.assertEqual((said.returncode, said.stdout + said.stderr), (0, ""))
 
     def test_alerts_fire_when_they_should_and_name_an_existing_runbook(self):
@@ -82,15 +82,18 @@ class Files(unittest.TestCase):
                 self.assertEqual(nginx.request("GET", "/shoal/ws", upgrade).status, 101)
 
     def test_no_request_makes_the_proxy_refuse_other_clients(self):
-        with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
-            with cluster.Nginx(place, DEPLOY / "nginx/shoal.conf", shoal.addresses) as nginx:
-                # A node closes the connection at these requests, while nginx still sends the body.
-                for path, headers in [("/v1/<", {}), ("/v1", {f"x{number}": "1" for number in range(120)})]:
-                    for _ in shoal.addresses:
-                        self.assertIn(nginx.request("PUT", path, headers, bytes(2_900_000)).status, [400, 431, 502])
-                        self.assertEqual(nginx.request("GET", "/healthz", {}).status, 200)
-                long_origin = {"Host": "127.0.0.1", "Origin": "a" * 8_000 + "://127.0.0.1"}
-                self.assertEqual(nginx.request("GET", "/healthz", long_origin).status, 403)
+        with (
+            tempfile.TemporaryDirectory() as place,
+            cluster.Cluster(place) as shoal,
+            cluster.Nginx(place, DEPLOY / "nginx/shoal.conf", shoal.addresses) as nginx,
+        ):
+            # A node closes the connection at these requests, while nginx still sends the body.
+            for path, headers in [("/v1/<", {}), ("/v1", {f"x{number}": "1" for number in range(120)})]:
+                for _ in shoal.addresses:
+                    self.assertIn(nginx.request("PUT", path, headers, bytes(2_900_000)).status, [400, 431, 502])
+                    self.assertEqual(nginx.request("GET", "/healthz", {}).status, 200)
+            long_origin = {"Host": "127.0.0.1", "Origin": "a" * 8_000 + "://127.0.0.1"}
+            self.assertEqual(nginx.request("GET", "/healthz", long_origin).status, 403)
 
     def test_a_proxy_passes_the_context_of_a_crowded_key(self):
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:

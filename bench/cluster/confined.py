@@ -20,6 +20,7 @@ from servers import WAIT_SECONDS, Servers, fail
 
 # CPU time in seconds; bytes read from the disk and written to it.
 Usage = collections.namedtuple("Usage", "cpu read written")
+NO_USAGE = Usage(0, 0, 0)
 
 
 class ConfinedServers(Servers):
@@ -93,7 +94,7 @@ class ConfinedServers(Servers):
         values = [float(line.split()[-1]) for line in lines if line.startswith((f"shoal_{name} ", f"shoal_{name}{{"))]
         return sum(values) if values else fail(f"there is no metric {name}")
 
-    def usage(self, index, since=Usage(0, 0, 0)):
+    def usage(self, index, since=NO_USAGE):
         process = pathlib.Path(f"/proc/{self.processes[index].pid}")
         ticks = sum(map(int, (process / "stat").read_text().rsplit(")", 1)[1].split()[11:13]))
         io = dict(line.split(": ") for line in (process / "io").read_text().splitlines())

@@ -28,9 +28,9 @@ ssize_t pread64(int file, void *to, size_t count, off64_t at) {
 
 
 def large(binary, records=1_000_000, memory_mib=512, directory=None):
-    with tempfile.TemporaryDirectory(prefix="shoal-large-", dir=directory) as directory:
-        require_space(directory, 10_000 * records)
-        with ConfinedServers(binary, pathlib.Path(directory), memory_mib << 20) as servers:
+    with tempfile.TemporaryDirectory(prefix="shoal-large-", dir=directory) as place:
+        require_space(place, 10_000 * records)
+        with ConfinedServers(binary, pathlib.Path(place), memory_mib << 20) as servers:
             servers.start_all()
             servers.wait_until_ready()
             servers.must("keyspace", "create", "shop", "--conflict", "lww")

@@ -329,7 +329,7 @@ def violations(history):
 
 def simulated_histories(options):
     count, cargo = options.scaled(3_000), ["--locked", "--profile", "sim", "-p", "shoal-sim"]
-    fails = lambda *command: int(subprocess.run(command, cwd=ROOT).returncode != 0)
+    fails = lambda *command: int(subprocess.run(command, cwd=ROOT, check=False).returncode != 0)
     simulator = [options.simulator] if options.simulator else ["cargo", "run", *cargo, "--bin", "sim", "--"]
     yield f"whether one of {count} histories fails", fails(*simulator, "0", "--count", str(count), "--regions"), 0
     if options.simulator:

@@ -49,7 +49,7 @@ def world(binary, regions=REGIONS, in_memory=()):
             try:
                 yield World(binary, pathlib.Path(directory), json.loads(process.stdout.readline() or fail("the cluster did not start")))
             except SystemExit:
-                subprocess.run(["tail", "-n", "8", *sorted(pathlib.Path(directory).glob("nodes/*.log"))], stdin=subprocess.DEVNULL)
+                subprocess.run(["tail", "-n", "8", *sorted(pathlib.Path(directory).glob("nodes/*.log"))], stdin=subprocess.DEVNULL, check=False)
                 raise
             finally:
                 process.terminate()
@@ -96,7 +96,7 @@ class World:
         url = f"shoal://{','.join(node.address for node in self.nodes_in(region))}/{self.trust}"
         command = [self.binary, "--json", "--url", url, *(["--via-region", region] if region else []), *map(str, arguments)]
         own = {"XDG_STATE_HOME": str(self.directory / "state"), "SHOAL_SECRET_FILE": str(self.directory / "nodes/secret")}
-        done = subprocess.run(command, cwd=self.directory, env=os.environ | own, stdout=subprocess.PIPE, timeout=PATIENCE_SECONDS)
+        done = subprocess.run(command, cwd=self.directory, env=os.environ | own, stdout=subprocess.PIPE, timeout=PATIENCE_SECONDS, check=False)
         if done.returncode != 0:
             fail(f"shoal {' '.join(map(str, arguments))} failed")
         return [json.loads(line) for line in done.stdout.splitlines()]
@@ -151,7 +151,7 @@ class World:
     def metric(self, name, to=r"\w+", nodes=None):
         """Returns the samples of `shoal_region_NAME` from all nodes."""
         texts = [request(node, "GET", "/metrics").body for node in nodes or self.nodes]
-        values = [float(value) for text in texts for value in re.findall(rf'^shoal_region_{name}{{to="{to}"}} (\S+)', text, re.M)]
+        values = [float(value) for text in texts for value in re.findall(rf'^shoal_region_{name}{{to="{to}"}} (\S+)', text, re.MULTILINE)]
         return values or fail(f"no node has the metric {name}")
 
     def sent_bytes(self, to):

@@ -62,12 +62,12 @@ class Redis(Peer):
         for n, port in enumerate(ports):
             data = directory / f"redis-{n}"
             data.mkdir()
-            log = open(directory / f"redis-{n}.log", "wb")
             arguments = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", data]
             arguments += ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
             if n > 0:
                 arguments += ["--replicaof", "127.0.0.1", str(ports[0])]
-            self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
+            with open(directory / f"redis-{n}.log", "wb") as log:
+                self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
 
     def ready(self):
         wait_until(self.has_replicas, self.processes, "Redis")
@@ -105,7 +105,6 @@ class Etcd(Peer):
         self.processes = []
         for n, (endpoint, peer) in enumerate(zip(self.endpoints, peers)):
             client = f"http://{endpoint}"
-            log = open(directory / f"etcd-{n}.log", "wb")
             arguments = ["etcd", "--name", f"m{n}", "--data-dir", directory / f"etcd-{n}"]
             arguments += ["--listen-client-urls", client, "--advertise-client-urls", client]
             arguments += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
@@ -114,7 +113,8 @@ class Etcd(Peer):
             # too.
             arguments += ["--heartbeat-interval", "300", "--election-timeout", "3000"] * (not options.consistent)
             arguments += ["--quota-backend-bytes", str(8 << 30), "--logger", "zap", "--log-level", "error"]
-            self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
+            with open(directory / f"etcd-{n}.log", "wb") as log:
+                self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
 
     def ready(self):
         wait_until(lambda: all(map(self.is_healthy, self.endpoints)), self.processes, "etcd")

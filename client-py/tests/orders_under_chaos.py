@@ -12,6 +12,7 @@ from datetime import datetime, timezone
 
 from cluster import PROGRAM, TIMEOUT
 from orders import Orders, OutOfStock
+
 from shoal_client import Client, ShoalError
 
 STOCK = {"lamp": 20, "desk": 20, "chair": 20}

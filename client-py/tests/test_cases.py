@@ -20,6 +20,7 @@ from functools import reduce
 from typing import Any
 
 from cluster import ROOT, TIMEOUT, start
+
 from shoal_client import Address, Client, Operation, ShoalError
 
 CASES = json.loads((ROOT / "client-py/tests/cases.json").read_text())

@@ -15,13 +15,31 @@ import time
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, redirect_stdout, suppress
+from contextlib import (
+    AsyncExitStack,
+    ExitStack,
+    aclosing,
+    contextmanager,
+    redirect_stdout,
+    suppress,
+)
 from typing import Any
 
 import httpx
 import orders
 from cluster import ROOT, TIMEOUT, start
-from shoal_client import Address, AsyncClient, Client, Entry, Operation, PendingWrite, ShoalError, UnknownOutcome, Written
+
+from shoal_client import (
+    Address,
+    AsyncClient,
+    Client,
+    Entry,
+    Operation,
+    PendingWrite,
+    ShoalError,
+    UnknownOutcome,
+    Written,
+)
 
 servers: Any
 token: str
@@ -305,7 +323,7 @@ class Blocking(unittest.TestCase):
             signal.signal(signal.SIGINT, signal.default_int_handler)
             with shoal_client.Client({urls}, token={token!r}, timeout={TIMEOUT}, transport=Interrupting()).lock("core/exits/a", seconds=86400):
                 pass"""
-        self.assertIn("KeyboardInterrupt", subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stderr)
+        self.assertIn("KeyboardInterrupt", subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False).stderr)
         self.assertTrue(self.shoal.get("core/exits/a").is_absent)
 
     def test_an_update_keeps_the_latest_expiry_unless_it_names_a_lifetime(self) -> None:
@@ -393,7 +411,7 @@ class Blocking(unittest.TestCase):
         self.shoal.delete(self.key, after=read)
         self.assertCountEqual(self.shoal.get(self.key).siblings, [2, 3])
         with self.failing("siblings"):
-            self.shoal.get(self.key).value
+            _ = self.shoal.get(self.key).value
 
     def test_a_delete_after_a_read_of_nothing_removes_nothing(self) -> None:
         reads = [self.shoal.get(self.key), *self.shoal.get_many([self.key])]

@@ -9,6 +9,7 @@ from typing import Any
 from unittest import mock
 
 import httpx
+
 from shoal_client import Lease
 from shoal_client._calls import Await, Call, Cluster, Lock, Sleep, Start
 

@@ -5,6 +5,7 @@ import unittest
 from typing import Any
 
 import httpx
+
 from shoal_client import Aggregates, Client, Operation, ShoalError
 from shoal_client._data import decode_json, encode_json
 

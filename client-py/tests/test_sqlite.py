@@ -15,6 +15,7 @@ from typing import Any
 import httpx
 from cluster import TIMEOUT, start
 from random_queries import Dataset, Json, Oracle, datasets, flights, selected, sql_of
+
 from shoal_client import Address, Client, Operation, ShoalError
 
 IS_RELEASE = os.environ.get("TEST_TIER") == "release"

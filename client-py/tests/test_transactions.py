@@ -14,7 +14,16 @@ from unittest.mock import patch
 
 import httpx
 
-from shoal_client import ActionResult, Address, AsyncClient, AsyncTransaction, Client, ShoalError, Transaction, UnknownOutcome
+from shoal_client import (
+    ActionResult,
+    Address,
+    AsyncClient,
+    AsyncTransaction,
+    Client,
+    ShoalError,
+    Transaction,
+    UnknownOutcome,
+)
 
 CASES = json.loads(pathlib.Path(__file__).with_name("transactions.json").read_text())
 

@@ -23,7 +23,7 @@ class CommandFailed(AssertionError):
 
 
 def run(*command, input=""):
-    done = subprocess.run(command, input=input, capture_output=True, text=True, timeout=WAIT_S_MAX)
+    done = subprocess.run(command, input=input, capture_output=True, text=True, timeout=WAIT_S_MAX, check=False)
     if done.returncode != 0:
         raise CommandFailed(f"{command}: {done.stdout[-1000:]}{done.stderr}")
     return done.stdout.strip()
@@ -78,7 +78,7 @@ class Release:
         """Saves the pods' logs and the namespace's events, and deletes both."""
         with open(LOGS / f"{log}.log", "w") as file:
             for command in ["get pods,events -o wide", "logs -l app.kubernetes.io/name=shoal --prefix --tail=-1 --ignore-errors"]:
-                subprocess.run(["kubectl", "-n", self.namespace, *command.split()], stdout=file, stderr=file)
+                subprocess.run(["kubectl", "-n", self.namespace, *command.split()], stdout=file, stderr=file, check=False)
         self.kubectl("delete", "namespace", self.namespace, "--wait=false")
 
     def kubectl(self, *arguments, input=""):

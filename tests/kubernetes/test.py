@@ -11,7 +11,18 @@ import unittest
 import urllib.parse
 import urllib.request
 
-from release import CHART, ROOT, WORK, CommandFailed, Release, Writer, is_ready, run, set_zone, until
+from release import (
+    CHART,
+    ROOT,
+    WORK,
+    CommandFailed,
+    Release,
+    Writer,
+    is_ready,
+    run,
+    set_zone,
+    until,
+)
 
 UNDER_REPLICATED = "shoal_partitions_under_replicated"
 

@@ -75,7 +75,7 @@ class FileMethods:
             stored = yield from keys.chunk_keys(f"{stem}~{upload}~")
             if len(stored) < len(hashes) or not _is_aged(upload, (yield from keys.now_ms()), COMMIT_DAYS):
                 raise ShoalError("incomplete", "the upload has lost chunks, or has taken over 3 days")
-            manifest = dict(file=1, name=name, type=type, size=size, chunk_bytes=CHUNK_BYTES, upload=upload, sha256=hashes)
+            manifest = {"file": 1, "name": name, "type": type, "size": size, "chunk_bytes": CHUNK_BYTES, "upload": upload, "sha256": hashes}
             yield from keys.create(stem, manifest)
         except Exception:
             # A sweep deletes the chunks that this leaves.

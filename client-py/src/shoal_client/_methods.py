@@ -13,7 +13,18 @@ from typing import Any, Literal
 from ._batch import send_batch
 from ._binding import method
 from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, hold, is_retryable
-from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, check_after, each, encode_json
+from ._data import (
+    Address,
+    CollectionSize,
+    Entry,
+    Json,
+    Keyspace,
+    Operation,
+    Written,
+    check_after,
+    each,
+    encode_json,
+)
 from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
 from ._groups import Groups

@@ -445,7 +445,7 @@ def main():
     for labels in ['operation="get",outcome="ok"', 'operation="operate",outcome="ok"']:
         assert f"\nshoal_request_duration_seconds_count{{{labels}}} " in metrics, metrics
 
-    gauges = {name: int(value) for name, value in re.findall(r"^shoal_(\S+) (\d+)$", metrics, re.M)}
+    gauges = {name: int(value) for name, value in re.findall(r"^shoal_(\S+) (\d+)$", metrics, re.MULTILINE)}
     assert 0 < gauges["disk_free_bytes"] < gauges["disk_size_bytes"], gauges
     assert sys.platform != "linux" or 1 << 20 < gauges["memory_resident_bytes"] < gauges["memory_limit_bytes"], gauges
     assert 0 < gauges["start_time_seconds"] < gauges['certificate_expiry_timestamp_seconds{certificate="node"}'], gauges
