@@ -72,7 +72,10 @@ test('an error has its code', async () => {
 });
 
 test('an operation of the wrong type neither compiles nor is accepted', async () => {
-  // @ts-expect-error
-  const { error } = await shoal.POST(KEY, { params: { path: at('stats', 'sold') }, body: { counter_add: 'one' } });
+  const { error } = await shoal.POST(KEY, {
+    params: { path: at('stats', 'sold') },
+    // @ts-expect-error
+    body: { counter_add: 'one' },
+  });
   assert.equal(error?.status, 400);
 });
