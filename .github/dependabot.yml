@@ -29,6 +29,11 @@ updates:
     groups:
       examples-and-tests: { update-types: [minor, patch] }
 
+  # Alone, because a new Prettier can format files differently: run scripts/format on its branch.
+  - package-ecosystem: npm
+    directory: /scripts/format.d
+    schedule: { interval: monthly }
+
   - package-ecosystem: github-actions
     directories: [/, /.github/actions/prepare]
     schedule: { interval: monthly }
