@@ -27,13 +27,25 @@ const rounds = Number(values.rounds);
 const documents = Number(values.documents);
 const changes = Number(values.changes);
 const seconds = Number(values.seconds);
-const COMMANDS = { sizes, sync, operations, large: () => large({ rounds, documents, changes }, median) };
+const COMMANDS = {
+  sizes,
+  sync,
+  operations,
+  large: () => large({ rounds, documents, changes }, median),
+};
 
 // Returns documents of a task list, each with about 250 bytes of JSON.
 function written(count, version) {
   return Array.from({ length: count }, (_, number) => {
     const title = `Task ${number}: ${(number * 2654435761).toString(36).repeat(8).slice(0, 60)}`;
-    const value = { version, title, done: number % 3 === 0, owner: `user-${number % 97}`, tags: ['home', `t${number % 13}`], notes: title.repeat(2) };
+    const value = {
+      version,
+      title,
+      done: number % 3 === 0,
+      owner: `user-${number % 97}`,
+      tags: ['home', `t${number % 13}`],
+      notes: title.repeat(2),
+    };
     return { key: `doc-${String(number).padStart(6, '0')}`, value };
   });
 }
@@ -47,27 +59,40 @@ async function sync() {
     const context = await browser();
     const first = await inPage(context, system, system.first);
     await system.write(changed);
-    const again = await inPage(context, system, system.again, { keys: changed.map(({ key }) => key), version: round });
+    const again = await inPage(context, system, system.again, {
+      keys: changed.map(({ key }) => key),
+      version: round,
+    });
     await context.close();
     const diskBytes = bytesIn(join(context.directory, 'Default/IndexedDB'));
     rmSync(context.directory, { recursive: true });
     for (const { count } of [first, again]) {
-      if (count !== documents) throw new Error(`${system.name} shows ${count} of ${documents} documents`);
+      if (count !== documents)
+        throw new Error(`${system.name} shows ${count} of ${documents} documents`);
     }
-    return { shown: first.shown, kept: first.kept, diskBytes, again: again.shown, current: again.current };
+    return {
+      shown: first.shown,
+      kept: first.kept,
+      diskBytes,
+      again: again.shown,
+      current: again.current,
+    };
   });
   return table(['ms, or bytes', ...metrics], results, metrics);
 }
 
 // Measures the operations per second of one tab, one after the other and 64 at a time.
 async function operations() {
-  const workloads = [1, 64].flatMap((tasks) => ['write', 'read', 'keep'].map((what) => ({ what, tasks })));
+  const workloads = [1, 64].flatMap((tasks) =>
+    ['write', 'read', 'keep'].map((what) => ({ what, tasks })),
+  );
   const results = await beside(async (system, round) => {
     const context = await browser();
     const page = await opened(context, system);
     await page.evaluate(system.operations);
     const rates = {};
-    for (const { what, tasks } of workloads) rates[`${what} ${tasks}`] = await page.evaluate(rate, { what, tasks, seconds, round });
+    for (const { what, tasks } of workloads)
+      rates[`${what} ${tasks}`] = await page.evaluate(rate, { what, tasks, seconds, round });
     await context.close();
     rmSync(context.directory, { recursive: true });
     return rates;
@@ -86,7 +111,8 @@ async function rate({ what, tasks, seconds, round }) {
   const task = async () => {
     while (performance.now() < end) {
       const number = count++;
-      if (what === 'read') await operations.read(`write-${tasks}-${round}-${number % operations.written}`);
+      if (what === 'read')
+        await operations.read(`write-${tasks}-${round}-${number % operations.written}`);
       else await operations[what](`${what}-${tasks}-${round}-${number}`, value);
     }
   };
@@ -117,9 +143,17 @@ async function beside(measureOne) {
 
 function table(head, results, metrics) {
   const { Shoal: ours, PouchDB: theirs } = results;
-  const medians = (rows) => metrics.map((metric) => Math.round(median(rows.map((row) => row[metric]))));
-  const ratios = metrics.map((metric) => median(ours.map((row, round) => row[metric] / theirs[round][metric])).toFixed(2));
-  return [head, ['Shoal', ...medians(ours)], ['PouchDB', ...medians(theirs)], ['Shoal / PouchDB', ...ratios]];
+  const medians = (rows) =>
+    metrics.map((metric) => Math.round(median(rows.map((row) => row[metric]))));
+  const ratios = metrics.map((metric) =>
+    median(ours.map((row, round) => row[metric] / theirs[round][metric])).toFixed(2),
+  );
+  return [
+    head,
+    ['Shoal', ...medians(ours)],
+    ['PouchDB', ...medians(theirs)],
+    ['Shoal / PouchDB', ...ratios],
+  ];
 }
 
 function median(numbers) {
@@ -142,11 +176,21 @@ async function inPage(context, system, run, about) {
 }
 
 function bytesIn(directory) {
-  const files = readdirSync(directory, { recursive: true }).map((file) => statSync(join(directory, file)));
+  const files = readdirSync(directory, { recursive: true }).map((file) =>
+    statSync(join(directory, file)),
+  );
   return files.reduce((sum, file) => sum + (file.isFile() ? file.size : 0), 0);
 }
 
 const [command] = positionals;
 const lines = await COMMANDS[command]();
-const widths = lines[0].map((_, column) => Math.max(...lines.map((line) => String(line[column]).length)));
-for (const line of lines) console.log(line.map((cell, column) => String(cell).padEnd(widths[column])).join('  ').trimEnd());
+const widths = lines[0].map((_, column) =>
+  Math.max(...lines.map((line) => String(line[column]).length)),
+);
+for (const line of lines)
+  console.log(
+    line
+      .map((cell, column) => String(cell).padEnd(widths[column]))
+      .join('  ')
+      .trimEnd(),
+  );

@@ -12,7 +12,9 @@ export class Pouch {
   static async start() {
     const directory = mkdtempSync(join(tmpdir(), 'pouch-browser-'));
     const program = join(import.meta.dirname, 'pouch-server.mjs');
-    const server = spawn(process.execPath, [program, directory], { stdio: ['ignore', 'pipe', 'inherit'] });
+    const server = spawn(process.execPath, [program, directory], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    });
     const port = await new Promise((done) => createInterface(server.stdout).once('line', done));
     return Object.assign(new Pouch(), { directory, server, page: `http://127.0.0.1:${port}/` });
   }
@@ -22,7 +24,11 @@ export class Pouch {
     await this.#request('PUT', '');
     const keys = documents.map(({ key }) => key);
     const { rows } = await this.#request('POST', '/_all_docs', { keys });
-    const docs = documents.map(({ key, value }, at) => ({ ...value, _id: key, _rev: rows[at].value?.rev }));
+    const docs = documents.map(({ key, value }, at) => ({
+      ...value,
+      _id: key,
+      _rev: rows[at].value?.rev,
+    }));
     await this.#request('POST', '/_bulk_docs', { docs });
   }
 
@@ -35,7 +41,11 @@ export class Pouch {
 
   async #request(method, path, body) {
     const headers = { 'content-type': 'application/json' };
-    const response = await fetch(`${this.page}db/docs${path}`, { method, headers, body: body && JSON.stringify(body) });
+    const response = await fetch(`${this.page}db/docs${path}`, {
+      method,
+      headers,
+      body: body && JSON.stringify(body),
+    });
     return response.json();
   }
 
@@ -59,7 +69,8 @@ export class Pouch {
     const shown = performance.now() - began;
     await local.replicate.from(`${location.origin}/db/docs`);
     const changed = await local.allDocs({ keys, include_docs: true });
-    if (!changed.rows.every(({ doc }) => doc.version === version)) throw new Error('a change did not come');
+    if (!changed.rows.every(({ doc }) => doc.version === version))
+      throw new Error('a change did not come');
     return { count: rows.length, shown, current: performance.now() - began };
   }
 

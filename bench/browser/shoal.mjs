@@ -12,7 +12,11 @@ export class Shoal {
 
   // Writes documents, and replaces existing ones with the same keys.
   async write(documents) {
-    const rows = documents.map(({ key, value }) => ({ collection: 'docs', key, value: { json: value } }));
+    const rows = documents.map(({ key, value }) => ({
+      collection: 'docs',
+      key,
+      value: { json: value },
+    }));
     await this.cluster.run(['import', 'app'], rows.map((row) => JSON.stringify(row)).join('\n'));
   }
 

@@ -18,7 +18,11 @@ const CLIENTS = [
   { name: 'Shoal', entry: `export * from '${CLIENT}index.js'`, wasm: `${CLIENT}engine_bg.wasm` },
   { name: 'PouchDB', entry: `export { default } from 'pouchdb'`, of: 'pouchdb' },
   { name: 'Dexie, no server', entry: `export * from 'dexie'`, of: 'dexie' },
-  { name: 'Dexie and Dexie Cloud', entry: `export * from 'dexie'; export { default } from 'dexie-cloud-addon'`, of: 'dexie-cloud-addon' },
+  {
+    name: 'Dexie and Dexie Cloud',
+    entry: `export * from 'dexie'; export { default } from 'dexie-cloud-addon'`,
+    of: 'dexie-cloud-addon',
+  },
   { name: 'Yjs, no store and no server', entry: `export * from 'yjs'`, of: 'yjs' },
   {
     name: 'Yjs, y-indexeddb, y-websocket',
@@ -52,7 +56,16 @@ export async function sizes() {
     const smallModule = module.length === 0 ? 0 : brotliCompressSync(module).length;
     ours ??= small + smallModule;
     const all = small + smallModule;
-    lines.push([name, version(of), script.length, module.length, small, smallModule, all, (all / ours).toFixed(2)]);
+    lines.push([
+      name,
+      version(of),
+      script.length,
+      module.length,
+      small,
+      smallModule,
+      all,
+      (all / ours).toFixed(2),
+    ]);
   }
   return lines;
 }

@@ -1,7 +1,15 @@
 // Bundles the scripts of a directory into a few small files. A page loads `index.js` and `shared.js`, which has
 // nothing that only optional entry points import. Comments, spaces and long local names are removed.
 
-import { readFileSync, readdirSync, realpathSync, rmSync, rmdirSync, statSync, writeFileSync } from 'node:fs';
+import {
+  readFileSync,
+  readdirSync,
+  realpathSync,
+  rmSync,
+  rmdirSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { rolldown } from 'rolldown';
 
@@ -41,6 +49,8 @@ for (const name of readdirSync(directory)) {
   if (statSync(path).isDirectory() && readdirSync(path).length === 0) rmdirSync(path);
 }
 for (const { fileName, code, moduleIds } of output) {
-  const mark = moduleIds.some((id) => OF_SERVERS.test(relative(directory, id))) ? NO_SOURCE_LINE : '';
+  const mark = moduleIds.some((id) => OF_SERVERS.test(relative(directory, id)))
+    ? NO_SOURCE_LINE
+    : '';
   writeFileSync(join(directory, fileName), mark + code.replaceAll('/* @__PURE__ */ ', ' ') + mark);
 }

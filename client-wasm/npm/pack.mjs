@@ -3,7 +3,16 @@
 // Invariant: equal files give equal bytes, whatever their dates and modes are, because lock files have the package's hash.
 
 import { execFileSync } from 'node:child_process';
-import { mkdirSync, mkdtempSync, readFileSync, readdirSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import {
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  readdirSync,
+  renameSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join, resolve } from 'node:path';
 import { brotliCompressSync, gzipSync } from 'node:zlib';
@@ -31,7 +40,11 @@ for (const name of readdirSync(directory, { recursive: true })) {
 
 const { scripts, devDependencies, ...manifest } = JSON.parse(source('package.json'));
 add('package.json', `${JSON.stringify(manifest, null, 2)}\n`);
-for (const name of ['README.md', '../../LICENSE-APACHE', '../../LICENSE-MIT']) add(basename(name), source(name));
+for (const name of ['README.md', '../../LICENSE-APACHE', '../../LICENSE-MIT'])
+  add(basename(name), source(name));
 execFileSync('npm', ['pack', '--loglevel=error', '--pack-destination', directory], { cwd: stage });
-renameSync(join(directory, `shoal-client-${manifest.version}.tgz`), join(directory, 'shoal-client.tgz'));
+renameSync(
+  join(directory, `shoal-client-${manifest.version}.tgz`),
+  join(directory, 'shoal-client.tgz'),
+);
 rmSync(stage, { recursive: true });

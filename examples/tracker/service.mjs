@@ -12,7 +12,10 @@ async function numberIssue(collection, key) {
   if (!issue || issue.value?.number) return;
 
   // A repetition finds the number that the issue was given.
-  const addresses = [['core', `tracker:${collection}`, key], ['core', 'tracker:last', collection]];
+  const addresses = [
+    ['core', `tracker:${collection}`, key],
+    ['core', 'tracker:last', collection],
+  ];
   const number = await shoal.transaction(async (tx) => {
     const [given, last] = await tx.snapshot(addresses);
     if (given) return given;
@@ -25,7 +28,8 @@ async function numberIssue(collection, key) {
 
 async function sweep() {
   for await (const { id, kind } of shoal.groups()) {
-    if (kind === 'project') await shoal.files(`files/project:${id}:attachments`).sweep().catch(console.error);
+    if (kind === 'project')
+      await shoal.files(`files/project:${id}:attachments`).sweep().catch(console.error);
   }
 }
 
@@ -33,7 +37,10 @@ sweep().catch(console.error);
 setInterval(() => sweep().catch(console.error), 86_400_000);
 
 const { value: stored } = await shoal.get(POSITION);
-for await (const { kind, entry, position } of shoal.watch('docs/project', { below: true, position: stored })) {
+for await (const { kind, entry, position } of shoal.watch('docs/project', {
+  below: true,
+  position: stored,
+})) {
   const isIssue = kind === 'changed' && entry.collection.endsWith(':issues');
   try {
     if (isIssue) await numberIssue(entry.collection, entry.key);

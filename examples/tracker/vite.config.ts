@@ -8,7 +8,11 @@ export default defineConfig({
     // A service worker keeps the files of the build, so that the page opens without a network.
     VitePWA({
       workbox: { globPatterns: ['**/*.{html,js,css,wasm,svg,woff2}'], clientsClaim: true },
-      manifest: { name: 'Tracker', theme_color: '#5753d8', icons: [{ src: 'icon.svg', sizes: 'any' }] },
+      manifest: {
+        name: 'Tracker',
+        theme_color: '#5753d8',
+        icons: [{ src: 'icon.svg', sizes: 'any' }],
+      },
     }),
   ],
 });

@@ -23,12 +23,18 @@ if (process.argv[2] === 'supports') process.exit(0);
 process.chdir('..');
 
 const [, book] = await json(process.stdin);
-const tracked = execFileSync('git', ['ls-files', '-z', '--cached', '--others', '--exclude-standard'], { encoding: 'utf8' }).split('\0');
+const tracked = execFileSync(
+  'git',
+  ['ls-files', '-z', '--cached', '--others', '--exclude-standard'],
+  { encoding: 'utf8' },
+).split('\0');
 const pages = new Map(chaptersOf(book.items).map((page) => [join('docs', page.source_path), page]));
 const decisions = pages.get('docs/decisions/README.md');
 const sources = pages.get('docs/reference/repository.md');
 
-for (const name of readdirSync('docs/decisions').filter((name) => /^\d/.test(name)).sort()) {
+for (const name of readdirSync('docs/decisions')
+  .filter((name) => /^\d/.test(name))
+  .sort()) {
   const file = join('docs/decisions', name);
   add(decisions, file, contentOf(file).match(/^# (.*)/)[1]);
 }
@@ -38,7 +44,8 @@ for (const [file, page] of pages) {
   page.path = sitePath(file);
   if (!file.endsWith('.md')) continue;
   page.content = page.content.replace(CODE_OR_LINK, (text, path, fragment = '') =>
-    path ? `](${relative(dirname(page.path), resolve(file, path))}${fragment})` : text);
+    path ? `](${relative(dirname(page.path), resolve(file, path))}${fragment})` : text,
+  );
 }
 
 sources.sub_items.sort((a, b) => (a.Chapter.name < b.Chapter.name ? -1 : 1));
@@ -51,7 +58,9 @@ for (const parent of [decisions, sources]) {
 process.stdout.write(JSON.stringify(book));
 
 function chaptersOf(items) {
-  return items.flatMap(({ Chapter: page }) => (page ? [page, ...chaptersOf(page.sub_items)] : [])).filter((page) => page.path);
+  return items
+    .flatMap(({ Chapter: page }) => (page ? [page, ...chaptersOf(page.sub_items)] : []))
+    .filter((page) => page.path);
 }
 
 /** Returns the path in the site for a link in the file `from`, and adds the page if it lies outside of docs/. */
@@ -60,7 +69,8 @@ function resolve(from, link) {
   if (GENERATED[file]) return GENERATED[file];
   const readme = join(file, 'README.md');
   if (tracked.includes(readme)) file = readme;
-  if (!tracked.includes(file) && !filesIn(file).length) throw new Error(`${from}: ${link} is not in the repository`);
+  if (!tracked.includes(file) && !filesIn(file).length)
+    throw new Error(`${from}: ${link} is not in the repository`);
   if (!file.startsWith('docs/') && !pages.has(file)) add(sources, file, file);
   return sitePath(file);
 }
@@ -69,24 +79,38 @@ function resolve(from, link) {
 function sitePath(file) {
   const page = file.replace(/README\.md$/, 'index.md');
   if (file.startsWith('docs/')) return relative('docs', page);
-  return file.endsWith('.md') ? `repository/${page.replace(/^\./, '_')}` : `source/${file.replaceAll('.', '_')}.md`;
+  return file.endsWith('.md')
+    ? `repository/${page.replace(/^\./, '_')}`
+    : `source/${file.replaceAll('.', '_')}.md`;
 }
 
 function add(parent, file, name) {
   const path = sitePath(file);
-  const page = { name, path, source_path: path, content: contentOf(file), sub_items: [], parent_names: [parent.name] };
+  const page = {
+    name,
+    path,
+    source_path: path,
+    content: contentOf(file),
+    sub_items: [],
+    parent_names: [parent.name],
+  };
   parent.sub_items.push({ Chapter: page });
   pages.set(file, page);
 }
 
 /** Returns a file or a directory as Markdown. */
 function contentOf(file) {
-  if (!tracked.includes(file)) return `# ${file}\n\nThis directory of the repository contains:\n\n\`\`\`text\n${filesIn(file).join('\n')}\n\`\`\`\n`;
+  if (!tracked.includes(file))
+    return `# ${file}\n\nThis directory of the repository contains:\n\n\`\`\`text\n${filesIn(file).join('\n')}\n\`\`\`\n`;
   const text = readFileSync(file, 'utf8');
   const type = extname(file).slice(1);
-  return type === 'md' ? text : `# ${file}\n\n\`\`\`\`${LANGUAGES[type] ?? type}\n${text}\`\`\`\`\n`;
+  return type === 'md'
+    ? text
+    : `# ${file}\n\n\`\`\`\`${LANGUAGES[type] ?? type}\n${text}\`\`\`\`\n`;
 }
 
 function filesIn(directory) {
-  return tracked.filter((file) => file.startsWith(`${directory}/`)).map((file) => relative(directory, file));
+  return tracked
+    .filter((file) => file.startsWith(`${directory}/`))
+    .map((file) => relative(directory, file));
 }

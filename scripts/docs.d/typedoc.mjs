@@ -26,7 +26,10 @@ typedoc.converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
   for (const module of project.getChildrenByKind(ReflectionKind.Module)) {
     // The comment that opens a file describes its module.
     const header = readFileSync(source(module.name), 'utf8').match(/^\/\*\*([^]*?)\*\//)?.[1];
-    if (header) module.comment ??= new Comment([{ kind: 'text', text: header.replace(/^ \* ?/gm, '').trim() }]);
+    if (header)
+      module.comment ??= new Comment([
+        { kind: 'text', text: header.replace(/^ \* ?/gm, '').trim() },
+      ]);
     module.name = imports[module.name];
   }
 });

@@ -12,13 +12,17 @@ const at = (collection: string, key: string) => ({ keyspace: 'app', collection, 
 
 test('a keyspace keeps its settings', async () => {
   const params = { path: { name: 'other' } };
-  const { data } = await shoal.PUT('/v1/keyspaces/{name}', { params, body: { conflict: 'lww', r: 1, w: 'majority' } });
+  const { data } = await shoal.PUT('/v1/keyspaces/{name}', {
+    params,
+    body: { conflict: 'lww', r: 1, w: 'majority' },
+  });
   assert.deepEqual([data?.conflict, data?.r, data?.w], ['lww', 1, 'majority']);
 });
 
 test('a write with the context of a read replaces all siblings', async () => {
   const path = at('cities', 'a key/with slashes');
-  const write = (body: unknown, context: string) => shoal.PUT(KEY, { params: { path, header: { 'Shoal-Context': context } }, body });
+  const write = (body: unknown, context: string) =>
+    shoal.PUT(KEY, { params: { path, header: { 'Shoal-Context': context } }, body });
   await write({ city: 'London' }, 'none');
   await write({ city: 'Turin' }, 'none');
   const { data: both } = await shoal.GET(KEY, { params: { path } });
@@ -40,30 +44,59 @@ test('a repeated addition in a session counts once', async () => {
 });
 
 test('the pages of a collection have all keys that a batch has written', async () => {
-  const { data: responses } = await shoal.POST('/v1/batch', { body: ['a', 'b', 'c'].map((key) => ({ at: `app/tags/${key}`, set_add: key })) });
-  assert.deepEqual(responses?.map((response) => response.status), [200, 200, 200]);
+  const { data: responses } = await shoal.POST('/v1/batch', {
+    body: ['a', 'b', 'c'].map((key) => ({ at: `app/tags/${key}`, set_add: key })),
+  });
+  assert.deepEqual(
+    responses?.map((response) => response.status),
+    [200, 200, 200],
+  );
 
   const path = { keyspace: 'app', collection: 'tags' };
   async function page(cursor?: string) {
-    const { data } = await shoal.GET('/v1/data/{keyspace}/{collection}/', { params: { path, query: { limit: 2, cursor } } });
+    const { data } = await shoal.GET('/v1/data/{keyspace}/{collection}/', {
+      params: { path, query: { limit: 2, cursor } },
+    });
     assert(typeof data === 'object'); // a string would be a stream of events
     return data;
   }
   const first = await page();
   const second = await page(first.cursor);
-  assert.deepEqual([...first.rows, ...second.rows].map((row) => row.key), ['a', 'b', 'c']);
+  assert.deepEqual(
+    [...first.rows, ...second.rows].map((row) => row.key),
+    ['a', 'b', 'c'],
+  );
 });
 
 test('a query finds a patched document', async () => {
   const path = at('todos', '7');
-  await shoal.PUT(KEY, { params: { path, query: { as: 'document' } }, body: { title: 'Milk', note: 'x' } });
+  await shoal.PUT(KEY, {
+    params: { path, query: { as: 'document' } },
+    body: { title: 'Milk', note: 'x' },
+  });
   await shoal.PATCH(KEY, { params: { path }, body: { done: false, note: null } });
-  await shoal.POST(KEY, { params: { path }, body: { patch: [{ path: ['edits'], counter_add: 1 }] } });
+  await shoal.POST(KEY, {
+    params: { path },
+    body: { patch: [{ path: ['edits'], counter_add: 1 }] },
+  });
   const params = { path: { name: 'app', index: 'edits' } };
-  assert.ifError((await shoal.PUT('/v1/keyspaces/{name}/indexes/{index}', { params, body: { paths: ['edits'] } })).error);
+  assert.ifError(
+    (
+      await shoal.PUT('/v1/keyspaces/{name}/indexes/{index}', {
+        params,
+        body: { paths: ['edits'] },
+      })
+    ).error,
+  );
 
-  const { data } = await shoal.POST('/v1/query/{keyspace}/{collection}', { params: { path }, body: { where: { done: false, edits: { ge: 1 } } } });
-  assert.deepEqual(data?.rows?.map((row) => 'value' in row && row.value), [{ title: 'Milk', done: false, edits: 1 }]);
+  const { data } = await shoal.POST('/v1/query/{keyspace}/{collection}', {
+    params: { path },
+    body: { where: { done: false, edits: { ge: 1 } } },
+  });
+  assert.deepEqual(
+    data?.rows?.map((row) => 'value' in row && row.value),
+    [{ title: 'Milk', done: false, edits: 1 }],
+  );
 });
 
 test('an error has its code', async () => {

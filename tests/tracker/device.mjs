@@ -13,7 +13,9 @@ const BROWSERS = {
     executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
     args: [
       ...['--no-sandbox', '--disable-gpu', '--disable-component-update'],
-      ...(proxy ? [`--proxy-server=socks5://127.0.0.1:${proxy}`, '--proxy-bypass-list=<-loopback>'] : ['--no-proxy-server']),
+      ...(proxy
+        ? [`--proxy-server=socks5://127.0.0.1:${proxy}`, '--proxy-bypass-list=<-loopback>']
+        : ['--no-proxy-server']),
     ],
   }),
   firefox: (proxy) => ({
@@ -36,7 +38,12 @@ const BROWSERS = {
 export async function device(network, attempts = 3) {
   const options = BROWSERS[process.env.TRACKER_BROWSER ?? 'chromium'](network?.port);
   try {
-    return await puppeteer.launch({ ...options, timeout: HANG_MS, protocolTimeout: HANG_MS, defaultViewport: { width: 1280, height: 720 } });
+    return await puppeteer.launch({
+      ...options,
+      timeout: HANG_MS,
+      protocolTimeout: HANG_MS,
+      defaultViewport: { width: 1280, height: 720 },
+    });
   } catch (error) {
     if (attempts === 1) throw error;
     return device(network, attempts - 1);
@@ -49,7 +56,11 @@ export class Tab {
     page.setDefaultTimeout(HANG_MS);
     page.on('dialog', (dialog) => dialog.accept());
     // Firefox reports each request that a cut network fails.
-    page.on('pageerror', ({ message }) => /CORS request did not succeed/.test(message) || console.log(`${name}: ${message}`));
+    page.on(
+      'pageerror',
+      ({ message }) =>
+        /CORS request did not succeed/.test(message) || console.log(`${name}: ${message}`),
+    );
     await page.goto(url);
     return Object.assign(new Tab(), { name, page });
   }
@@ -60,15 +71,20 @@ export class Tab {
       const seen = await this.page.evaluate(look, ...about).catch(String);
       if (isDeepStrictEqual(seen, wanted)) return;
       if (performance.now() < end) continue;
-      const text = await this.page.evaluate(() => `${document.body.innerText}\n${document.querySelector('.sync')?.title}`);
-      assert.fail(`${this.name}: ${about} gives ${JSON.stringify(seen)}, not ${JSON.stringify(wanted)}, in:\n${text}`);
+      const text = await this.page.evaluate(
+        () => `${document.body.innerText}\n${document.querySelector('.sync')?.title}`,
+      );
+      assert.fail(
+        `${this.name}: ${about} gives ${JSON.stringify(seen)}, not ${JSON.stringify(wanted)}, in:\n${text}`,
+      );
     }
   }
 
   // Waits until the elements of `selector` have exactly these texts or values.
   async shows(selector, ...texts) {
     await this.page.bringToFront();
-    const look = (selector) => [...document.querySelectorAll(selector)].map((each) => each.value || each.textContent);
+    const look = (selector) =>
+      [...document.querySelectorAll(selector)].map((each) => each.value || each.textContent);
     await this.until(texts, look, selector);
   }
 
@@ -85,9 +101,12 @@ export class Tab {
   async click(text, row = '') {
     await this.page.bringToFront();
     const click = (text, row) => {
-      const fits = (each) => [each.textContent, each.title, each.ariaLabel].includes(text) && each.checkVisibility();
+      const fits = (each) =>
+        [each.textContent, each.title, each.ariaLabel].includes(text) && each.checkVisibility();
       const isInRow = (each) => !row || each.closest('li')?.textContent.includes(row);
-      const found = [...document.querySelectorAll('a, button:enabled')].find((each) => fits(each) && isInRow(each));
+      const found = [...document.querySelectorAll('a, button:enabled')].find(
+        (each) => fits(each) && isInRow(each),
+      );
       found?.click();
       return Boolean(found);
     };
@@ -124,6 +143,10 @@ export class Tab {
 
   async #usable(selector) {
     await this.page.bringToFront();
-    await this.until(true, (selector) => document.querySelector(selector)?.matches(':not(:disabled)'), selector);
+    await this.until(
+      true,
+      (selector) => document.querySelector(selector)?.matches(':not(:disabled)'),
+      selector,
+    );
   }
 }

@@ -18,7 +18,8 @@ export async function network() {
     await once(socket, 'data');
     socket.write(NO_AUTHENTICATION);
     const [request] = await once(socket, 'data');
-    const host = request[3] === IPV4 ? request.subarray(4, -2).join('.') : String(request.subarray(5, -2));
+    const host =
+      request[3] === IPV4 ? request.subarray(4, -2).join('.') : String(request.subarray(5, -2));
     const port = request.readUInt16BE(request.length - 2);
     socket.write(SUCCEEDED);
     if (host !== '127.0.0.1' || isCut(port)) return socket.end();
@@ -28,7 +29,9 @@ export async function network() {
     await pipeline(socket, connect({ port, host, noDelay: true }), socket);
   }
 
-  const server = createServer({ noDelay: true }, (socket) => carry(socket.on('error', () => {})).catch(() => socket.destroy()));
+  const server = createServer({ noDelay: true }, (socket) =>
+    carry(socket.on('error', () => {})).catch(() => socket.destroy()),
+  );
   await once(server.listen(0, '127.0.0.1').unref(), 'listening');
   return {
     port: server.address().port,

@@ -58,7 +58,10 @@ async function invite(role) {
 }
 
 async function goOffline(tab, network) {
-  await tab.until('activated', async () => (await navigator.serviceWorker.getRegistration())?.active?.state);
+  await tab.until(
+    'activated',
+    async () => (await navigator.serviceWorker.getRegistration())?.active?.state,
+  );
   await tab.shows('.sync', 'Synced');
   network.cut();
   await tab.says('Offline');
@@ -66,10 +69,18 @@ async function goOffline(tab, network) {
 
 // Makes the stored login look as it does three weeks later, and opens the page again.
 async function returnWeeksLater(tab, more = {}) {
-  const expired = { expires_at: Math.floor(Date.now() / 1000) - 21 * 86_400, access_token: 'expired', ...more };
+  const expired = {
+    expires_at: Math.floor(Date.now() / 1000) - 21 * 86_400,
+    access_token: 'expired',
+    ...more,
+  };
   await tab.page.evaluate(async (expired) => {
-    const result = (request) => new Promise((done) => (request.onsuccess = () => done(request.result)));
-    const transaction = (await result(indexedDB.open('keyval-store'))).transaction('keyval', 'readwrite');
+    const result = (request) =>
+      new Promise((done) => (request.onsuccess = () => done(request.result)));
+    const transaction = (await result(indexedDB.open('keyval-store'))).transaction(
+      'keyval',
+      'readwrite',
+    );
     const login = await result(transaction.objectStore('keyval').openCursor());
     login.update(JSON.stringify({ ...JSON.parse(login.value), ...expired }));
     await new Promise((done) => (transaction.oncomplete = done));
@@ -78,7 +89,14 @@ async function returnWeeksLater(tab, more = {}) {
 }
 
 // What all members should see. The first issue has the description, the comments and the votes.
-const wanted = { titles: ['Map'], state: 'open', priority: 'normal', text: 'tiles', comments: [], votes: '0' };
+const wanted = {
+  titles: ['Map'],
+  state: 'open',
+  priority: 'normal',
+  text: 'tiles',
+  comments: [],
+  votes: '0',
+};
 
 async function agree(...tabs) {
   for (const tab of tabs) {
@@ -167,7 +185,12 @@ chapter('with a node stopped, all reconnect and agree', async () => {
 
   wanted.titles.push('Zoom', 'Pins');
   wanted.comments.push('Ada', 'On it', 'Ben', 'Me too');
-  Object.assign(wanted, { state: 'started', priority: 'urgent', text: 'Load tiles early', votes: '3' });
+  Object.assign(wanted, {
+    state: 'started',
+    priority: 'urgent',
+    text: 'Load tiles early',
+    votes: '3',
+  });
   await agree(ada, adaToo, ben, cy);
   await cy.select('Filter', 'open');
   await cy.shows(TITLES, 'Pins', 'Zoom');
@@ -191,7 +214,12 @@ chapter('the queued writes of a removed member are shown as refused', async () =
   const headers = { authorization: `Bearer ${await cluster.run(['dev', 'token', 'Ben'])}` };
   for (const node of [0, 1, 2]) {
     const address = `${cluster.url(node)}/v1/data/docs/project:${project}:issues/any`;
-    await cy.until(403, async (address, headers) => (await fetch(address, { headers })).status, address, headers);
+    await cy.until(
+      403,
+      async (address, headers) => (await fetch(address, { headers })).status,
+      address,
+      headers,
+    );
   }
 
   bensNetwork.restore();
@@ -244,42 +272,52 @@ chapter('an admin erases the comments and votes of a former member', async () =>
   await agree(ada, adaToo, cy);
 });
 
-chapter('a picture that is attached offline survives a reload, and then reaches a viewer', async () => {
-  const isShown = () => document.querySelector('.attachments img')?.naturalWidth > 0;
-  await goOffline(ada, adasNetwork);
-  await (await ada.page.$('[aria-label="Attach files"]')).uploadFile(join(import.meta.dirname, '../../docs/images/tracker.png'));
-  await adaToo.shows('.attachments .name', 'tracker.png');
-  await ada.until('', () => document.querySelector('[type=file]').value);
-  await ada.page.reload();
-  await ada.shows('.attachments .tag', 'unsent');
-  await ada.until(true, isShown);
+chapter(
+  'a picture that is attached offline survives a reload, and then reaches a viewer',
+  async () => {
+    const isShown = () => document.querySelector('.attachments img')?.naturalWidth > 0;
+    await goOffline(ada, adasNetwork);
+    await (
+      await ada.page.$('[aria-label="Attach files"]')
+    ).uploadFile(join(import.meta.dirname, '../../docs/images/tracker.png'));
+    await adaToo.shows('.attachments .name', 'tracker.png');
+    await ada.until('', () => document.querySelector('[type=file]').value);
+    await ada.page.reload();
+    await ada.shows('.attachments .tag', 'unsent');
+    await ada.until(true, isShown);
 
-  adasNetwork.restore();
-  await ada.shows('.attachments .tag');
-  await cy.until(true, isShown);
-});
+    adasNetwork.restore();
+    await ada.shows('.attachments .tag');
+    await cy.until(true, isShown);
+  },
+);
 
-chapter('the service numbers all issues across a crash, and an admin cannot change a number', async () => {
-  const numbers = () => [...document.querySelectorAll('.number')].map((each) => each.textContent).sort();
-  const token = await serviceToken(cluster);
-  service = startService(cluster, token);
-  await cy.until(['#1', '#2', '#3', '#4'], numbers);
-  service.kill('SIGKILL');
-  await ada.enter('New issue', 'Legend');
-  await ada.shows('.sync', 'Synced');
-  service = startService(cluster, token);
-  await ada.until(['#1', '#2', '#3', '#4', '#5'], numbers);
+chapter(
+  'the service numbers all issues across a crash, and an admin cannot change a number',
+  async () => {
+    const numbers = () =>
+      [...document.querySelectorAll('.number')].map((each) => each.textContent).sort();
+    const token = await serviceToken(cluster);
+    service = startService(cluster, token);
+    await cy.until(['#1', '#2', '#3', '#4'], numbers);
+    service.kill('SIGKILL');
+    await ada.enter('New issue', 'Legend');
+    await ada.shows('.sync', 'Synced');
+    service = startService(cluster, token);
+    await ada.until(['#1', '#2', '#3', '#4', '#5'], numbers);
 
-  const admin = clientOf(cluster, await cluster.run(['dev', 'token', 'Ada']));
-  const issue = `docs/project:${project}:issues/${await ada.page.evaluate(() => location.hash.split('/')[4])}`;
-  await assert.rejects(admin.patch(issue, { number: 99 }), { code: 'forbidden' });
-  await ada.select('Priority', 'low');
-  await cy.shows('.issue select', 'done', 'low');
-});
+    const admin = clientOf(cluster, await cluster.run(['dev', 'token', 'Ada']));
+    const issue = `docs/project:${project}:issues/${await ada.page.evaluate(() => location.hash.split('/')[4])}`;
+    await assert.rejects(admin.patch(issue, { number: 99 }), { code: 'forbidden' });
+    await ada.select('Priority', 'low');
+    await cy.shows('.issue select', 'done', 'low');
+  },
+);
 
 chapter('deleting a numbered issue deletes its files', async () => {
   const headers = { authorization: `Bearer ${await cluster.run(['dev', 'token', 'Cy'])}` };
-  const hasKeys = async (address, headers) => (await (await fetch(address, { headers })).json()).rows.length > 0;
+  const hasKeys = async (address, headers) =>
+    (await (await fetch(address, { headers })).json()).rows.length > 0;
   const address = `${cluster.url()}/v1/data/files/project:${project}:attachments/?limit=1`;
   await cy.until(true, hasKeys, address, headers);
   await ada.click('Delete issue');

@@ -14,8 +14,14 @@ test('the code of the tutorial is that of the example', () => {
   const blocks = [...read('tutorial.md').matchAll(/^(.*)\n\n```(?:tsx?|toml|ini)\n([^]*?)^```$/gm)];
   assert(blocks.length > 0);
   for (const [, caption, code] of blocks) {
-    const [, isPart, path] = caption.match(/^(From )?\[.*\]\((.*)\):$/) ?? assert.fail(`no file is named before:\n${code}`);
-    if (isPart) assert(unindented(read(path)).includes(unindented(code)), `${path} does not contain:\n${code}`);
+    const [, isPart, path] =
+      caption.match(/^(From )?\[.*\]\((.*)\):$/) ??
+      assert.fail(`no file is named before:\n${code}`);
+    if (isPart)
+      assert(
+        unindented(read(path)).includes(unindented(code)),
+        `${path} does not contain:\n${code}`,
+      );
     else assert.equal(code, read(path));
   }
 });

@@ -16,7 +16,9 @@ export async function show({ url, count }) {
     stored: () => tasks.update(live.value[0].id, { done: false }),
     connected: () => tasks.until(() => tasks.state === 'live'),
     rename(id, title) {
-      const shown = live.until(() => live.value.some((task) => task.id === id && task.title === title));
+      const shown = live.until(() =>
+        live.value.some((task) => task.id === id && task.title === title),
+      );
       tasks.update(id, { title });
       return shown;
     },

@@ -11,7 +11,10 @@ export async function show({ url, count, shape, isFirst }) {
   const store = new IndexeddbPersistence('tasks', doc);
   // Connecting before the store is read would fetch everything again.
   await store.whenSynced;
-  const connect = () => new Promise((done) => new WebsocketProvider(url, `${shape}-${count}`, doc, { disableBc: true }).once('sync', done));
+  const connect = () =>
+    new Promise((done) =>
+      new WebsocketProvider(url, `${shape}-${count}`, doc, { disableBc: true }).once('sync', done),
+    );
   if (isFirst) await connect();
 
   const field = shape === 'maps' ? (task, name) => task.get(name) : (task, name) => task[name];
@@ -26,11 +29,16 @@ export async function show({ url, count, shape, isFirst }) {
   let onChange;
   tasks.observeDeep(() => onChange?.());
   // A read waits for the earlier writes.
-  const stored = () => new Promise((done) => (store.db.transaction('updates').objectStore('updates').count().onsuccess = done));
+  const stored = () =>
+    new Promise(
+      (done) => (store.db.transaction('updates').objectStore('updates').count().onsuccess = done),
+    );
   const rename = (id, title) =>
     new Promise((done) => {
       onChange = done;
-      shape === 'maps' ? tasks.get(id).set('title', title) : tasks.set(id, { ...tasks.get(id), title });
+      shape === 'maps'
+        ? tasks.get(id).set('title', title)
+        : tasks.set(id, { ...tasks.get(id), title });
     });
   return { rows, stored, connected: () => isFirst || connect(), rename, sent: stored };
 }

@@ -12,18 +12,23 @@ const docs = {};
 for (const count of workerData.counts) {
   for (const shape of ['json', 'maps']) {
     const doc = (docs[`/${shape}-${count}`] = new Y.Doc());
-    const insert = ([id, task]) => doc.getMap('tasks').set(id, shape === 'maps' ? new Y.Map(Object.entries(task)) : task);
+    const insert = ([id, task]) =>
+      doc.getMap('tasks').set(id, shape === 'maps' ? new Y.Map(Object.entries(task)) : task);
     doc.transact(() => workerData.all.slice(0, count).forEach(insert));
   }
 }
 
-const server = new WebSocketServer({ host: '127.0.0.1', port: 0 }, () => parentPort.postMessage(`ws://127.0.0.1:${server.address().port}`));
+const server = new WebSocketServer({ host: '127.0.0.1', port: 0 }, () =>
+  parentPort.postMessage(`ws://127.0.0.1:${server.address().port}`),
+);
 server.on('connection', (socket, { url }) => {
   socket.on('error', () => {});
   socket.on('message', (message) => {
     const decoder = createDecoder(message);
     if (readVarUint(decoder) !== SYNC) return;
-    const response = encode((encoder) => (writeVarUint(encoder, SYNC), readSyncMessage(decoder, encoder, docs[url])));
+    const response = encode(
+      (encoder) => (writeVarUint(encoder, SYNC), readSyncMessage(decoder, encoder, docs[url])),
+    );
     if (response.length > 1) socket.send(response);
   });
 });

@@ -46,7 +46,8 @@ async function showList(screen, items) {
   const empty = screen.querySelector('.empty');
   const form = screen.querySelector('form');
   const insert = (name, amount, added) => items.insert({ name, amount, bought: false, added });
-  empty.querySelector('button').onclick = () => EXAMPLES.forEach(([name, amount], at) => insert(name, amount, Date.now() + at));
+  empty.querySelector('button').onclick = () =>
+    EXAMPLES.forEach(([name, amount], at) => insert(name, amount, Date.now() + at));
   form.onsubmit = async (event) => {
     event.preventDefault();
     // This waits until the device has stored the write, and never for the network.
@@ -72,7 +73,8 @@ function showItem(row, { id, name, amount, bought }, items) {
   part('.less').onclick = () => items.update(id, { amount: add(-1) });
   part('.delete').onclick = () => items.delete(id);
 
-  const isTyping = part('.name') === document.activeElement && part('.name').value !== row.ariaLabel;
+  const isTyping =
+    part('.name') === document.activeElement && part('.name').value !== row.ariaLabel;
   if (!isTyping) part('.name').value = name;
   row.ariaLabel = name;
   part('.bought').checked = bought;
@@ -87,12 +89,14 @@ function showStatus(screen, db, items) {
     const needsLogin = auth === 'needs-login' || items.state === 'forbidden';
     if (needsLogin) login.hidden = false;
     screen.dataset.state = state;
-    screen.querySelector('.connection').textContent =
-      needsLogin ? 'Not logged in' : ({ online: `Connected to ${node}`, connecting: 'Connecting…' }[state] ?? 'Offline');
+    screen.querySelector('.connection').textContent = needsLogin
+      ? 'Not logged in'
+      : ({ online: `Connected to ${node}`, connecting: 'Connecting…' }[state] ?? 'Offline');
     screen.querySelector('.waiting').textContent = pending > 0 ? `${writes(pending)} waiting` : '';
     screen.querySelector('.problem').textContent =
       (storage !== 'ok' && 'This browser cannot store changes.') ||
-      (items.state === 'gone' && 'The list needs a keyspace: shoal keyspace create docs --conflict delete_wins') ||
+      (items.state === 'gone' &&
+        'The list needs a keyspace: shoal keyspace create docs --conflict delete_wins') ||
       (items.error && state === 'online' ? `Not up to date: ${items.error.message}` : '');
   };
   db.subscribe(show);
@@ -102,11 +106,14 @@ function showStatus(screen, db, items) {
 
 // A write that the nodes refuse leaves the list, but stays in the outbox.
 async function showRejected(notice, outbox) {
-  notice.querySelector('.retry').onclick = () => outbox.rejected.forEach(({ id }) => outbox.retry(id));
-  notice.querySelector('.discard').onclick = () => outbox.rejected.forEach(({ id }) => outbox.discard(id));
+  notice.querySelector('.retry').onclick = () =>
+    outbox.rejected.forEach(({ id }) => outbox.retry(id));
+  notice.querySelector('.discard').onclick = () =>
+    outbox.rejected.forEach(({ id }) => outbox.discard(id));
   for await (const rejected of outbox) {
     notice.hidden = rejected.length === 0;
-    notice.querySelector('span').textContent = `${writes(rejected.length)} refused: ${rejected[0]?.message}`;
+    notice.querySelector('span').textContent =
+      `${writes(rejected.length)} refused: ${rejected[0]?.message}`;
   }
 }
 
@@ -120,7 +127,13 @@ async function keepFiles() {
   const loaded = performance.getEntriesByType('resource').map(({ name }) => new URL(name).pathname);
   const cache = await caches.open('shoal-demo');
   // The WebAssembly may still be loading.
-  await cache.addAll(new Set(['/demo/', '/shoal/engine_bg.wasm', ...loaded.filter((path) => path.startsWith('/shoal/'))]));
+  await cache.addAll(
+    new Set([
+      '/demo/',
+      '/shoal/engine_bg.wasm',
+      ...loaded.filter((path) => path.startsWith('/shoal/')),
+    ]),
+  );
   await navigator.serviceWorker.ready;
   document.getElementById('kept').hidden = false;
 }

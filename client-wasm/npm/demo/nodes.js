@@ -77,13 +77,22 @@ async function refresh(order) {
   // This fails if the page has no link, or if its `shoal dev` has ended.
   const controlled = await askDev(order).catch(() => null);
   canControl = controlled !== null;
-  nodes = controlled ?? (await askNodes().catch(() => nodes.map((node) => ({ ...node, running: false }))));
+  nodes =
+    controlled ??
+    (await askNodes().catch(() => nodes.map((node) => ({ ...node, running: false }))));
 
-  showRows(find('nodes'), 'node', nodes.map((node) => ({ id: node.name, ...node })), showNode);
+  showRows(
+    find('nodes'),
+    'node',
+    nodes.map((node) => ({ id: node.name, ...node })),
+    showNode,
+  );
   showSplit();
   showWires();
   const running = nodes.filter((node) => node.running);
-  const isOwnStopped = nodes.some(({ origin, running }) => !running && new URL(origin).port === location.port);
+  const isOwnStopped = nodes.some(
+    ({ origin, running }) => !running && new URL(origin).port === location.port,
+  );
   find('console').href = `${(isOwnStopped && running[0]?.origin) || ''}/console/`;
   find('advice').textContent = refusal ?? advice(running.length, nodes.length);
 }
@@ -91,18 +100,34 @@ async function refresh(order) {
 // Gives an order to `shoal dev`, and returns the nodes as they are afterwards.
 async function askDev(order) {
   const [port, secret] = localStorage.getItem('shoal-dev').split('-');
-  const request = { method: 'POST', headers: { authorization: `Bearer ${secret}` }, body: JSON.stringify(order) };
+  const request = {
+    method: 'POST',
+    headers: { authorization: `Bearer ${secret}` },
+    body: JSON.stringify(order),
+  };
   const outcome = await (await fetch(`http://127.0.0.1:${port}/`, request)).json();
   if (order !== 'list') refusal = outcome.failed?.message;
-  return outcome.nodes?.map((node) => ({ ...node, running: node.running && !node.paused, cuts: node.cut_from.length, origin: `http://${node.address}` })) ?? nodes;
+  return (
+    outcome.nodes?.map((node) => ({
+      ...node,
+      running: node.running && !node.paused,
+      cuts: node.cut_from.length,
+      origin: `http://${node.address}`,
+    })) ?? nodes
+  );
 }
 
 // Returns the nodes as one of them knows them by gossip.
 async function askNodes() {
-  const ask = async (origin) => (await fetch(`${origin}/shoal.json`, { signal: AbortSignal.timeout(EVERY_MS) })).json();
+  const ask = async (origin) =>
+    (await fetch(`${origin}/shoal.json`, { signal: AbortSignal.timeout(EVERY_MS) })).json();
   const cluster = await ask('').catch(() => Promise.any(nodes.map(({ origin }) => ask(origin))));
   return cluster.nodes
-    .map(({ name, alive, websocket: [url = location.href] }) => ({ name, running: alive, origin: new URL(url.replace(/^ws/, 'http')).origin }))
+    .map(({ name, alive, websocket: [url = location.href] }) => ({
+      name,
+      running: alive,
+      origin: new URL(url.replace(/^ws/, 'http')).origin,
+    }))
     .sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
 }
 
@@ -111,18 +136,36 @@ function showNode(row, { name, running, paused, cuts }) {
   row.classList.toggle('isolated', isolated);
   row.classList.toggle('running', running);
   row.querySelector('h2').textContent = name;
-  row.querySelector('p').textContent = running ? (isolated ? 'isolated' : 'running') : paused ? 'paused' : canControl ? 'stopped' : 'unreachable';
+  row.querySelector('p').textContent = running
+    ? isolated
+      ? 'isolated'
+      : 'running'
+    : paused
+      ? 'paused'
+      : canControl
+        ? 'stopped'
+        : 'unreachable';
   const action = running ? 'Stop' : 'Start';
-  const button = Object.assign(row.querySelector('button'), { hidden: !canControl, textContent: action, ariaLabel: `${action} ${name}` });
+  const button = Object.assign(row.querySelector('button'), {
+    hidden: !canControl,
+    textContent: action,
+    ariaLabel: `${action} ${name}`,
+  });
   orderOnClick(button, () => ({ [action.toLowerCase()]: name }));
 }
 
 // The split cuts off the node that Bob uses, so that his next write finds no quorum there.
 function showSplit() {
   const isSplit = nodes.some(({ cuts }) => cuts > 0);
-  const button = Object.assign(find('split'), { hidden: !canControl || nodes.length < 2, textContent: `${isSplit ? 'Heal' : 'Split'} the cluster` });
-  const victim = () => nodes.find(({ name }) => name === devices.at(-1).db.status.node) ?? nodes.at(-1);
-  orderOnClick(button, () => (isSplit ? 'heal' : { isolate: { nodes: [victim().name], from: [] } }));
+  const button = Object.assign(find('split'), {
+    hidden: !canControl || nodes.length < 2,
+    textContent: `${isSplit ? 'Heal' : 'Split'} the cluster`,
+  });
+  const victim = () =>
+    nodes.find(({ name }) => name === devices.at(-1).db.status.node) ?? nodes.at(-1);
+  orderOnClick(button, () =>
+    isSplit ? 'heal' : { isolate: { nodes: [victim().name], from: [] } },
+  );
 }
 
 function orderOnClick(button, order) {
@@ -137,7 +180,8 @@ function orderOnClick(button, order) {
 // Draws each wire in a square of 100, with the device on the left. The style sheet turns it.
 function showWires() {
   for (const { id, db } of devices) {
-    const at = db.status.state === 'online' ? nodes.findIndex(({ name }) => name === db.status.node) : -1;
+    const at =
+      db.status.state === 'online' ? nodes.findIndex(({ name }) => name === db.status.node) : -1;
     const end = (100 * (at + 0.5)) / nodes.length;
     const wire = find(`${id}-wire`);
     wire.firstChild.setAttribute('d', at < 0 ? 'M0 50 H55' : `M0 50 C60 50 40 ${end} 100 ${end}`);
@@ -148,8 +192,13 @@ function showWires() {
 
 function advice(running, all) {
   if (running === 0) return 'No node responds. Writes wait on the devices.';
-  if (nodes.some(({ cuts }) => cuts > 0)) return 'Writes need a majority of the nodes. Devices look for the side that has one.';
-  if (running === all) return canControl ? 'No node is a leader. Stop any of them.' : 'To stop nodes from here, open the link that “shoal dev” prints.';
-  if (running === all - 1 && all >= 3) return 'Writes go on. The missing node catches up when it returns.';
+  if (nodes.some(({ cuts }) => cuts > 0))
+    return 'Writes need a majority of the nodes. Devices look for the side that has one.';
+  if (running === all)
+    return canControl
+      ? 'No node is a leader. Stop any of them.'
+      : 'To stop nodes from here, open the link that “shoal dev” prints.';
+  if (running === all - 1 && all >= 3)
+    return 'Writes go on. The missing node catches up when it returns.';
   return 'Writes that reach too few nodes wait on the devices.';
 }

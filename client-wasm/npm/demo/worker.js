@@ -10,7 +10,8 @@ addEventListener('install', () => skipWaiting());
 
 addEventListener('fetch', (event) => {
   const { pathname, origin } = new URL(event.request.url);
-  const isFile = origin === location.origin && (pathname === '/demo/' || pathname.startsWith('/shoal/'));
+  const isFile =
+    origin === location.origin && (pathname === '/demo/' || pathname.startsWith('/shoal/'));
   if (isFile) event.respondWith(respond(event, pathname));
 });
 

@@ -1,6 +1,14 @@
 // Queries of a collection together with all collections below it. Guide: docs/guides/subtrees.md.
 
-import type { AggregateQuery, Aggregates, Live, Query, SelectQuery, Shoal, ShoalError } from './index.js';
+import type {
+  AggregateQuery,
+  Aggregates,
+  Live,
+  Query,
+  SelectQuery,
+  Shoal,
+  ShoalError,
+} from './index.js';
 import type { Document, LevelOptions, Page, Projection } from './server.js';
 
 /**

@@ -57,16 +57,21 @@ class Subtree {
 
   constructor(db, path) {
     this.#address = /^([^/]+)\/(.+)$/s.exec(path)?.slice(1);
-    if (!this.#address) throw new ShoalError('bad_request', `expected keyspace/collection, but got ${path}`);
+    if (!this.#address)
+      throw new ShoalError('bad_request', `expected keyspace/collection, but got ${path}`);
     this.path = path;
     this.#db = db;
     this.#client = Client.of(db);
-    this.#changes = new Changes((signal) => this.#client.watch(this.#address, { below: true, initial: false, signal }));
+    this.#changes = new Changes((signal) =>
+      this.#client.watch(this.#address, { below: true, initial: false, signal }),
+    );
   }
 
   find({ select, ...query } = {}, options) {
     const all = { ...query, ...options, below: true };
-    return select === undefined ? this.#client.findPage(this.#address, all) : this.#client.selectPage(this.#address, select, all);
+    return select === undefined
+      ? this.#client.findPage(this.#address, all)
+      : this.#client.selectPage(this.#address, select, all);
   }
 
   count(query, options) {
@@ -74,7 +79,11 @@ class Subtree {
   }
 
   aggregate(query, options) {
-    return this.#client.aggregate(this.#address, { ...withoutPaging(query), ...options, below: true });
+    return this.#client.aggregate(this.#address, {
+      ...withoutPaging(query),
+      ...options,
+      below: true,
+    });
   }
 
   async collections(options) {
@@ -82,24 +91,36 @@ class Subtree {
     const { guard } = pageWrites(this.#db.http);
     const query = new URLSearchParams({ below: root, sorted: true, limit: NAMES_COUNT });
     if (options?.level) query.set('level', options.level);
-    for (const names = []; ; ) {
+    for (const names = []; ;) {
       const path = `keyspaces/${encodeURIComponent(keyspace)}/collections?${query}`;
-      const { body } = await transportOf(this.#db).send('GET', path, { ...options, keyspace, guard });
-      names.push(...body.collections.map(({ collection }) => collection).filter((name) => typeof name === 'string'));
+      const { body } = await transportOf(this.#db).send('GET', path, {
+        ...options,
+        keyspace,
+        guard,
+      });
+      names.push(
+        ...body.collections
+          .map(({ collection }) => collection)
+          .filter((name) => typeof name === 'string'),
+      );
       if (!body.cursor) return names;
       query.set('cursor', body.cursor);
     }
   }
 
   live(query = {}) {
-    return this.#lives(stringify(query), () => new LiveRows(this.#db, this.#changes, (signal) => this.#findFull(query, signal)));
+    return this.#lives(
+      stringify(query),
+      () => new LiveRows(this.#db, this.#changes, (signal) => this.#findFull(query, signal)),
+    );
   }
 
   // A page ends early at its deadline. A live query has no cursor, so it would seem to have no further rows.
   async #findFull(query, signal) {
     const limit = query.limit ?? LIVE_ROWS_COUNT;
     const page = await this.find({ ...query, limit }, { signal });
-    if (page.cursor && page.rows.length < limit) throw new ShoalError('timeout', 'the query examines too many rows; add an index');
+    if (page.cursor && page.rows.length < limit)
+      throw new ShoalError('timeout', 'the query examines too many rows; add an index');
     return page;
   }
 }
@@ -128,7 +149,8 @@ class Changes extends Observable {
 
   async #run(signal) {
     const report = (isOpen, error) => {
-      if (!signal.aborted) Object.assign(this, { isOpen, error, version: this.version + 1 }).changed();
+      if (!signal.aborted)
+        Object.assign(this, { isOpen, error, version: this.version + 1 }).changed();
     };
     report(false);
     for (let failuresCount = 0; !signal.aborted; await pause(failuresCount++, signal)) {
@@ -178,7 +200,10 @@ class LiveRows extends Observable {
   #start() {
     if (this.isOver) return this.#stop();
     const { signal } = (this.#running = new AbortController());
-    signal.addEventListener('abort', this.source.subscribe(() => this.isOver && this.#stop()));
+    signal.addEventListener(
+      'abort',
+      this.source.subscribe(() => this.isOver && this.#stop()),
+    );
     this.#changes.useUntil(signal);
     this.#run(signal);
   }
@@ -196,7 +221,8 @@ class LiveRows extends Observable {
     let seen;
     for (let failuresCount = 0; !signal.aborted; await pause(failuresCount, signal)) {
       try {
-        const isDue = () => (changes.isOpen || changes.error) && (changes.version !== seen || failuresCount > 0);
+        const isDue = () =>
+          (changes.isOpen || changes.error) && (changes.version !== seen || failuresCount > 0);
         // `until` leaves its listener on the signal, so each wait gets one of its own.
         const waiting = new AbortController();
         signal.onabort = () => waiting.abort();
@@ -220,7 +246,12 @@ class LiveRows extends Observable {
 
   #show(state, rows, error) {
     const old = this.value;
-    if (state === old.state && error?.message === old.error?.message && stringify(rows) === stringify(old.rows)) return;
+    if (
+      state === old.state &&
+      error?.message === old.error?.message &&
+      stringify(rows) === stringify(old.rows)
+    )
+      return;
     this.value = { state, rows, error };
     this.changed();
   }

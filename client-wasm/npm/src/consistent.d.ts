@@ -16,17 +16,28 @@ export function lock(db: Shoal, address: Address, options?: LockOptions): Promis
  * counts once. Fails with `refused` if conditions do not hold, which `error.unmet` lists, and with `conflict` if the keys stay busy.
  * After `unknown`, pass the same actions and `error.problem.idempotency_key` within a minute to learn the outcome.
  */
-export function commit(db: Shoal, actions: readonly Action[], options?: { idempotency_key?: string }): Promise<ActionResult[]>;
+export function commit(
+  db: Shoal,
+  actions: readonly Action[],
+  options?: { idempotency_key?: string },
+): Promise<ActionResult[]>;
 
 /** Reads up to 100 different keys as they were at one moment. */
-export function snapshot<T = unknown>(db: Shoal, addresses: readonly Address[]): Promise<Omit<VersionedState<T>, 'fence'>[]>;
+export function snapshot<T = unknown>(
+  db: Shoal,
+  addresses: readonly Address[],
+): Promise<Omit<VersionedState<T>, 'fence'>[]>;
 
 /**
  * Calls `work`, commits its writes if no key that it has read has changed, and returns its result. Otherwise it calls `work` again,
  * so that must have no other effects. If `work` throws, nothing is written. Fails as `commit` does, and with `conflict` after
  * `seconds` (by default 10). `signal` prevents further calls and the commit, but does not end a commit that has begun.
  */
-export function transaction<R>(db: Shoal, work: (tx: Transaction) => R | Promise<R>, options?: { seconds?: number; signal?: AbortSignal }): Promise<R>;
+export function transaction<R>(
+  db: Shoal,
+  work: (tx: Transaction) => R | Promise<R>,
+  options?: { seconds?: number; signal?: AbortSignal },
+): Promise<R>;
 
 /**
  * Reads and writes of up to 100 keys. The writes are sent when the function has returned. An `add` or a `patch` must be the only
@@ -38,7 +49,11 @@ export interface Transaction {
   /** The same as `get` for several keys, with one request. */
   snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | undefined)[]>;
   /** Writes a JSON value. Unless it names a lifetime or has `new_lifetime`, it keeps that of the value that was read. */
-  put(address: Address, value: unknown, options?: Lifetime & Fenced & { new_lifetime?: boolean }): void;
+  put(
+    address: Address,
+    value: unknown,
+    options?: Lifetime & Fenced & { new_lifetime?: boolean },
+  ): void;
   /** Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`. */
   patch(address: Address, patch: object, options?: { where?: Where } & Lifetime & Fenced): void;
   /** Adds to a whole number. The transaction is `refused` if that leads beyond a bound. */
@@ -47,7 +62,10 @@ export interface Transaction {
 }
 
 export type Action = { at: Address } & (
-  | (({ put: unknown } | { document: object } | { patch: object; where?: Where }) & Precondition & Lifetime & Fenced)
+  | (({ put: unknown } | { document: object } | { patch: object; where?: Where }) &
+      Precondition &
+      Lifetime &
+      Fenced)
   | ({ add: number | bigint } & Bounds & Fenced)
   | ({ delete: true } & Precondition & Fenced)
   | ({ check: true; where?: Where } & Precondition)
@@ -85,7 +103,11 @@ export interface Versioned<T = unknown> {
    * so it may skip states, but never the last one. It waits while the client is offline, and ends when `signal` is aborted or the
    * client is closed. `onError` gets each error after which it tries again; other errors are thrown.
    */
-  watch(options?: { seconds?: number; signal?: AbortSignal; onError?: (error: ShoalError) => void }): AsyncGenerator<VersionedState<T>, void>;
+  watch(options?: {
+    seconds?: number;
+    signal?: AbortSignal;
+    onError?: (error: ShoalError) => void;
+  }): AsyncGenerator<VersionedState<T>, void>;
   /** Writes the value if the key is absent, and returns its version. */
   create(value: T, lifetime?: Lifetime): Promise<number>;
   /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
@@ -96,7 +118,10 @@ export interface Versioned<T = unknown> {
    * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with `unmatched` or `absent` unless
    * the value meets the conditions. With `version`, the key must still have it. Without either, an absent key is created.
    */
-  patch(patch: unknown extends T ? object : Patch<T, never>, options?: { where?: Where<T>; version?: number | null } & Lifetime): Promise<number>;
+  patch(
+    patch: unknown extends T ? object : Patch<T, never>,
+    options?: { where?: Where<T>; version?: number | null } & Lifetime,
+  ): Promise<number>;
   /** Deletes the value; with a version, only if the key still has it. */
   delete(version?: number): Promise<void>;
   /** Replaces the value by the result of `change`, which is called again if another write comes in between. */

@@ -21,10 +21,14 @@ const LOOK_EVERY_MS_MAX = 1000;
 const clients = new WeakMap();
 
 export const versioned = (db, address) => new Versioned(nodesOf(db), address);
-export const lock = (db, address, options) => acquire(versioned(db, address), options, db.http.closed);
-export const commit = async (db, actions, options) => transactions.commit(nodesOf(db).transact, actions, options);
-export const snapshot = async (db, addresses) => transactions.snapshot(nodesOf(db).transact, addresses);
-export const transaction = async (db, work, options) => transactions.transaction(nodesOf(db).transact, work, options);
+export const lock = (db, address, options) =>
+  acquire(versioned(db, address), options, db.http.closed);
+export const commit = async (db, actions, options) =>
+  transactions.commit(nodesOf(db).transact, actions, options);
+export const snapshot = async (db, addresses) =>
+  transactions.snapshot(nodesOf(db).transact, addresses);
+export const transaction = async (db, work, options) =>
+  transactions.transaction(nodesOf(db).transact, work, options);
 
 function nodesOf(db) {
   if (!clients.has(db)) clients.set(db, new Nodes(transportOf(db)));
@@ -53,7 +57,10 @@ export class Nodes {
     // A lease does not depend on the connection of the replica, which has only one node.
     const isUrgent = operation.renew || operation.release;
     const call = isUrgent ? new Call(this.#transport.timeoutMs, signal) : this.#transport.begin();
-    return this.#transport.decide((idempotency_key) => ({ ...this.#single({ ...operation, idempotency_key }), skip, isUrgent }), call);
+    return this.#transport.decide(
+      (idempotency_key) => ({ ...this.#single({ ...operation, idempotency_key }), skip, isUrgent }),
+      call,
+    );
   }
 
   // The `send` of http/transaction.js. `options` can have `signal` and `timeoutMs`.
@@ -66,10 +73,19 @@ export class Nodes {
       body: stringify({ actions, idempotency_key }),
       keyspaces: [...new Set(actions.map(({ at }) => keyspaceOf(at)))],
       attemptMs: ATTEMPT_MS,
-      read: (body) => (this.#noteDigits(actions, body.results, exactValues.get(body)?.results), body),
+      read: (body) => (
+        this.#noteDigits(actions, body.results, exactValues.get(body)?.results),
+        body
+      ),
     });
-    if (actions.every((action) => action.get || action.check)) return this.#transport.request(requestOf(), call);
-    return this.#transport.decideAs(given ?? `${newSlot()}:${Date.now() * 1000}`, requestOf, call, !!given);
+    if (actions.every((action) => action.get || action.check))
+      return this.#transport.request(requestOf(), call);
+    return this.#transport.decideAs(
+      given ?? `${newSlot()}:${Date.now() * 1000}`,
+      requestOf,
+      call,
+      !!given,
+    );
   };
 
   // One operation is sent as a batch, which has the address in its body, because a URL cannot have the parts `.` and `..`.
@@ -79,19 +95,28 @@ export class Nodes {
       if (!isServed(results[0])) throw errorOf(results[0]);
       return results[0];
     };
-    return { method: 'POST', path: 'batch', parameters: { expires_in, expires_at }, body: stringify([operation]), keyspaces: [keyspaceOf(operation.at)], read };
+    return {
+      method: 'POST',
+      path: 'batch',
+      parameters: { expires_in, expires_at },
+      body: stringify([operation]),
+      keyspaces: [keyspaceOf(operation.at)],
+      read,
+    };
   }
 
   #noteDigits(operations, results, exact) {
     for (const [index, { at, get }] of operations.entries()) {
-      if (isServed(results[index]) && get) noteDigits(this.#digits, at, (exact?.[index].record ?? exact?.[index])?.values?.[0].json);
+      if (isServed(results[index]) && get)
+        noteDigits(this.#digits, at, (exact?.[index].record ?? exact?.[index])?.values?.[0].json);
     }
   }
 
   #restoreDigits(operation) {
     const read = this.#digits.get(operation.at);
     for (const name of ['put', 'patch']) {
-      if (read && operation[name] !== undefined) operation[name] = parseExact(withDigits(stringify(operation[name]), read));
+      if (read && operation[name] !== undefined)
+        operation[name] = parseExact(withDigits(stringify(operation[name]), read));
     }
   }
 }
@@ -111,7 +136,11 @@ export class Versioned {
 
   fenced = (fence) => new Versioned(this.#nodes, this.address, fence);
   create = (value, lifetime) => this.#put(value, lifetime, { if_absent: true });
-  replace = (version, value, lifetime) => this.#put(value, lifetime, { if_version: version ?? undefined, if_absent: version == null || undefined });
+  replace = (version, value, lifetime) =>
+    this.#put(value, lifetime, {
+      if_version: version ?? undefined,
+      if_absent: version == null || undefined,
+    });
   put = (value, lifetime) => this.#put(value, lifetime);
   delete = async (version) => void (await this.apply({ delete: true, if_version: version }));
   add = async (by, { least, most } = {}) => (await this.apply({ add: by, least, most })).value;
@@ -121,14 +150,24 @@ export class Versioned {
   async read() {
     const result = await this.#nodes.read(this.#terms.at);
     const record = result.code ? undefined : (result.record ?? result);
-    if (record && !record.version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
+    if (record && !record.version)
+      throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
     return { ...transactions.stateOf(record), fence: record?.lease?.fence ?? null };
   }
 
   async patch(patch, { where, version, expires_in, expires_at } = {}) {
     // A condition on `undefined` would be lost in JSON.
     new Query({ where });
-    return (await this.apply({ patch, where, expires_in, expires_at, if_version: version ?? undefined, if_absent: version === null || undefined })).version;
+    return (
+      await this.apply({
+        patch,
+        where,
+        expires_in,
+        expires_at,
+        if_version: version ?? undefined,
+        if_absent: version === null || undefined,
+      })
+    ).version;
   }
 
   async update(change, lifetime) {
@@ -137,7 +176,13 @@ export class Versioned {
       const { value, version, expiresAt } = await this.read();
       const changed = await change(value);
       try {
-        await this.replace(version, changed, (lifetime?.expires_in ?? lifetime?.expires_at) == null ? { expires_at: expiresAt } : lifetime);
+        await this.replace(
+          version,
+          changed,
+          (lifetime?.expires_in ?? lifetime?.expires_at) == null
+            ? { expires_at: expiresAt }
+            : lifetime,
+        );
         return changed;
       } catch (error) {
         if (!CHANGED.includes(error.code) || performance.now() > deadline) throw error;
@@ -201,11 +246,23 @@ async function contend(key, { seconds = 10, holder = null, wait = true, signal, 
       }
       return new Lease(key, fence, seconds * 1000, requestedAt, { closed, onLost });
     } catch (error) {
-      if (!(leftMs() > 0) || !(error.retryable || ['held', 'not_held'].includes(error.code))) throw error;
+      if (!(leftMs() > 0) || !(error.retryable || ['held', 'not_held'].includes(error.code)))
+        throw error;
     }
     // A read costs the nodes less than a refused write.
-    do await sleep(Math.min(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()), leftMs()), signal);
-    while (!signal?.aborted && leftMs() > 0 && (await key.read().then(({ fence }) => fence, () => null)));
+    do
+      await sleep(
+        Math.min(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()), leftMs()),
+        signal,
+      );
+    while (
+      !signal?.aborted &&
+      leftMs() > 0 &&
+      (await key.read().then(
+        ({ fence }) => fence,
+        () => null,
+      ))
+    );
   }
 }
 
@@ -243,7 +300,9 @@ class Lease {
     return this.#isReleased ? Promise.resolve() : this.release();
   }
 
-  #left = () => this.#length - Math.max(performance.now() - this.#requested[0], Date.now() - this.#requested[1]);
+  #left = () =>
+    this.#length -
+    Math.max(performance.now() - this.#requested[0], Date.now() - this.#requested[1]);
   #lose = () => this.#lost.abort(new ShoalError('not_held', 'the lease has ended'));
 
   // Renews after a quarter of the lease. After each further eighth without a response, the next node is asked as well.

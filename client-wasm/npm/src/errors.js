@@ -1,6 +1,17 @@
 // Errors with their codes. `retryable`: the same call may succeed later.
 
-const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'not_serving', 'not_available_offline', 'unknown', 'no_token', 'stale', 'wrong_region']);
+const RETRYABLE = new Set([
+  'offline',
+  'unavailable',
+  'timeout',
+  'overloaded',
+  'not_serving',
+  'not_available_offline',
+  'unknown',
+  'no_token',
+  'stale',
+  'wrong_region',
+]);
 
 export class ShoalError extends Error {
   constructor(code, message, problem = fieldsOf(message)) {
@@ -14,7 +25,8 @@ export class ShoalError extends Error {
 
 // Returns the fields of `overloaded` and `quota_exceeded`. The replica and other tabs pass on only the text of a `RequestError`.
 function fieldsOf(message) {
-  const [, resource, ms, quota, scope, limit] = /^overloaded \((\w+)\D+(\d+)|^quota `(\w+)` of `(.*)`\D+(\d+)$/.exec(message) ?? [];
+  const [, resource, ms, quota, scope, limit] =
+    /^overloaded \((\w+)\D+(\d+)|^quota `(\w+)` of `(.*)`\D+(\d+)$/.exec(message) ?? [];
   return resource ? { resource, retry_after_ms: +ms } : quota && { quota, scope, limit: +limit };
 }
 
@@ -25,7 +37,10 @@ export function warn(what, path, code, message) {
   const id = [what, path, code].join();
   if (warned.has(id)) return;
   warned.add(id);
-  const hint = /forbidden|keyspace/.test(code) && path.split('/').length !== 2 ? ' (a path is KEYSPACE/COLLECTION, with `:` between the parts of a collection)' : '';
+  const hint =
+    /forbidden|keyspace/.test(code) && path.split('/').length !== 2
+      ? ' (a path is KEYSPACE/COLLECTION, with `:` between the parts of a collection)'
+      : '';
   console.warn(`Shoal cannot ${what} ${path}: ${message}${hint}`);
 }
 

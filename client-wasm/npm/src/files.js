@@ -3,7 +3,19 @@
 // Invariant: no byte of a file passes through the replica, its outbox or its connection.
 
 import { ShoalError } from './errors.js';
-import { CHUNK_BYTES, DAY_MS, blobOf, checkId, chunkAt, describe, hashOf, idOf, infoOf, notFound, splitPath } from './files/format.js';
+import {
+  CHUNK_BYTES,
+  DAY_MS,
+  blobOf,
+  checkId,
+  chunkAt,
+  describe,
+  hashOf,
+  idOf,
+  infoOf,
+  notFound,
+  splitPath,
+} from './files/format.js';
 import { FileQueue, isUpload, mayBeCommitted, sentBytesOf } from './files/queue.js';
 import { Call, onAbort, only } from './http/call.js';
 import { Derived, Observable, closed } from './observable.js';
@@ -15,7 +27,8 @@ const accounts = new WeakMap();
 
 export function files(db, path, options) {
   const { cacheBytes } = only(options, 'cacheBytes', '');
-  if (cacheBytes !== undefined && !(typeof cacheBytes === 'number' && cacheBytes >= 0)) throw new ShoalError('config', `invalid cacheBytes ${cacheBytes}`);
+  if (cacheBytes !== undefined && !(typeof cacheBytes === 'number' && cacheBytes >= 0))
+    throw new ShoalError('config', `invalid cacheBytes ${cacheBytes}`);
   path = splitPath(path).join('/');
 
   if (!accounts.has(db)) accounts.set(db, { queue: new FileQueue(db), byPath: new Map() });
@@ -30,12 +43,18 @@ class BrowserFiles {
   #path;
   // Weak references by id, because a page can show any number of files in its life.
   #lives = new Map();
-  #unused = new FinalizationRegistry((id) => this.#lives.get(id)?.deref() || this.#lives.delete(id));
+  #unused = new FinalizationRegistry(
+    (id) => this.#lives.get(id)?.deref() || this.#lives.delete(id),
+  );
 
   constructor(queue, path) {
     this.#queue = queue;
     this.#path = path;
-    const show = (job) => ({ ...infoOf(job), sentBytes: sentBytesOf(job), ...(job.error && { error: new ShoalError(...job.error) }) });
+    const show = (job) => ({
+      ...infoOf(job),
+      sentBytes: sentBytesOf(job),
+      ...(job.error && { error: new ShoalError(...job.error) }),
+    });
     let jobs;
     let shown;
     this.uploads = new Derived(queue, () => {
@@ -47,11 +66,13 @@ class BrowserFiles {
   }
 
   async put(blob, options) {
-    if (!(blob instanceof Blob)) throw new ShoalError('bad_request', 'a file is made of a Blob or a File');
+    if (!(blob instanceof Blob))
+      throw new ShoalError('bad_request', 'a file is made of a Blob or a File');
     const file = describe(blob, only(options, 'name type prefix', ''));
     const prepare = async () => {
       const sha256 = [];
-      for (let at = 0; at < blob.size; at += CHUNK_BYTES) sha256.push(await hashOf(await chunkAt(blob, at)));
+      for (let at = 0; at < blob.size; at += CHUNK_BYTES)
+        sha256.push(await hashOf(await chunkAt(blob, at)));
       const id = await idOf({ ...file, sha256 });
       return { ...file, id, key: this.#keyOf(id), path: this.#path, prefix: options?.prefix };
     };
@@ -76,17 +97,21 @@ class BrowserFiles {
 
   async delete(id) {
     const job = { state: 'queued', isDelete: true, path: this.#path, id, at: this.#queue.stamp() };
-    const next = (entry) => (entry?.isDelete ? undefined : { ...job, isCancel: isUpload(entry) && !mayBeCommitted(entry) });
+    const next = (entry) =>
+      entry?.isDelete ? undefined : { ...job, isCancel: isUpload(entry) && !mayBeCommitted(entry) };
     await this.#queue.change(this.#keyOf(id), next, { isDelete: true });
   }
 
   async deleted(id, { signal } = {}) {
     await this.#untilJob(id, (job) => !job?.isDelete, signal);
-    if (await this.info(id, { signal })) throw new ShoalError('exists', `the file ${id} was not deleted`);
+    if (await this.info(id, { signal }))
+      throw new ShoalError('exists', `the file ${id} was not deleted`);
   }
 
   async retry(id) {
-    await this.#queue.change(this.#keyOf(id), (entry) => (entry?.error ? { ...entry, error: null } : undefined));
+    await this.#queue.change(this.#keyOf(id), (entry) =>
+      entry?.error ? { ...entry, error: null } : undefined,
+    );
   }
 
   live(id) {
@@ -120,9 +145,14 @@ class BrowserFiles {
     return queue.downloads.take(key, call, async () => {
       const [entry, blob] = await (await queue.store()).read(key);
       if (entry?.isDelete) throw notFound(id);
-      if (blob) return queue.touch(key).catch(() => {}), { info: infoOf(entry), blob };
+      if (blob) return (queue.touch(key).catch(() => {}), { info: infoOf(entry), blob });
 
-      const file = await queue.downloads.take('all', call, () => this.#ask(signal, (keys) => keys.download(id)), DOWNLOADS_MAX);
+      const file = await queue.downloads.take(
+        'all',
+        call,
+        () => this.#ask(signal, (keys) => keys.download(id)),
+        DOWNLOADS_MAX,
+      );
       // A full disk must not hide the file.
       await queue.cache(key, file).catch(() => {});
       return file;
@@ -132,10 +162,17 @@ class BrowserFiles {
   async #ask(signal, work) {
     const queue = this.#queue;
     try {
-      return await work(queue.keysOf(this.#path, signal && AbortSignal.any([signal, queue.closed])));
+      return await work(
+        queue.keysOf(this.#path, signal && AbortSignal.any([signal, queue.closed])),
+      );
     } catch (error) {
       if (queue.isOver) throw closed();
-      throw error?.code === 'offline' ? new ShoalError('not_available_offline', 'no node responds; this browser does not have the file') : error;
+      throw error?.code === 'offline'
+        ? new ShoalError(
+            'not_available_offline',
+            'no node responds; this browser does not have the file',
+          )
+        : error;
     }
   }
 }
@@ -155,7 +192,10 @@ class LiveFile extends Observable {
     this.#load = load;
     const { subscribe } = this;
     const onDelete = (deleted) => deleted === key && this.#fetch();
-    const onClose = () => (this.#fetching?.abort(), this.#show({ state: 'failed', error: closed() }));
+    const onClose = () => (
+      this.#fetching?.abort(),
+      this.#show({ state: 'failed', error: closed() })
+    );
     let count = 0;
     let forget;
 
@@ -194,9 +234,14 @@ class LiveFile extends Observable {
       if (signal.aborted) return;
       if (blob) return this.#show({ state: 'ready', url: URL.createObjectURL(blob), info });
 
-      if (!this.value.error || error.code !== this.value.error.code) this.#show({ state: error.code === 'not_found' ? 'missing' : 'failed', error });
+      if (!this.value.error || error.code !== this.value.error.code)
+        this.#show({ state: error.code === 'not_found' ? 'missing' : 'failed', error });
       // Each attempt fetches the chunks before a wrong one again, so those pauses grow further.
-      await this.source.pause(failuresCount, signal, error.code === 'incomplete' ? DAY_MS : undefined);
+      await this.source.pause(
+        failuresCount,
+        signal,
+        error.code === 'incomplete' ? DAY_MS : undefined,
+      );
     }
   }
 

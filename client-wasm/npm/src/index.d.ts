@@ -18,7 +18,11 @@ export type Value = Json | Uint8Array;
  * Accepts `T` as the type of a register's value if JSON can express it. Unlike `Json`, it also accepts interfaces.
  */
 export type Storable<T> = {
-  [K in keyof T]: T[K] extends Json | undefined ? T[K] : T[K] extends (...about: never) => unknown ? never : Storable<T[K]>;
+  [K in keyof T]: T[K] extends Json | undefined
+    ? T[K]
+    : T[K] extends (...about: never) => unknown
+      ? never
+      : Storable<T[K]>;
 };
 /** An element of a set. Whole numbers that JavaScript cannot represent exactly are `bigint`s. */
 export type Element = string | number | bigint | Uint8Array;
@@ -59,7 +63,11 @@ export interface Options {
    * It is called before each connection, before a JWT expires, for each HTTP request (groups, queries of nodes, consistent keys),
    * and when another request is forbidden. That request is repeated if the new token has other claims.
    */
-  token?: string | ((options: { signal: AbortSignal }) => Promise<string | null | undefined> | string | null | undefined);
+  token?:
+    | string
+    | ((options: {
+        signal: AbortSignal;
+      }) => Promise<string | null | undefined> | string | null | undefined);
   /** The class for WebSockets, if there is no global one. */
   webSocket?: typeof WebSocket;
   /** The address or the content of `engine_bg.wasm`. Default: the file next to this module. */
@@ -135,7 +143,10 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
     path: string,
     options: CollectionOptions & { schema: StandardSchema<In, Out> },
   ): Documents<Out, In>;
-  documents<T extends { id: string } = { id: string; [field: string]: Json }>(path: string, options?: CollectionOptions): Documents<T>;
+  documents<T extends { id: string } = { id: string; [field: string]: Json }>(
+    path: string,
+    options?: CollectionOptions,
+  ): Documents<T>;
   /**
    * The same for registers, counters, sets, flags and maps. A path that names only a keyspace is never kept. It stands for the keys
    * of a keyspace with layout `key`; in other keyspaces, its `find` and `count` ask about all collections.
@@ -193,7 +204,18 @@ export interface Rejected {
    */
   readonly code: string;
   readonly message: string;
-  readonly operation: 'insert' | 'update' | 'delete' | 'put' | 'add' | 'reset' | 'enable' | 'disable' | 'setAdd' | 'setRemove' | 'setClear';
+  readonly operation:
+    | 'insert'
+    | 'update'
+    | 'delete'
+    | 'put'
+    | 'add'
+    | 'reset'
+    | 'enable'
+    | 'disable'
+    | 'setAdd'
+    | 'setRemove'
+    | 'setClear';
   /**
    * The document without its `id`, the patch, the value, the amount or the element. In a patch, the change of a counter or set
    * shows as `{ add: [1] }` or `{ setAdd: [...], setRemove: [...] }`.
@@ -211,7 +233,10 @@ export interface Groups {
   /** Creates a group, whose admin is the user. */
   create(kind: string): Promise<Membership>;
   /** Returns an invitation for one person, valid for `expires_in` seconds (default and limit: 7 days). Put its `code` in the fragment of a link. */
-  invite(group: string, options: { role: string; email?: string; expires_in?: number }): Promise<{ readonly id: string; readonly code: string }>;
+  invite(
+    group: string,
+    options: { role: string; email?: string; expires_in?: number },
+  ): Promise<{ readonly id: string; readonly code: string }>;
   accept(code: string): Promise<Membership>;
   show(group: string): Promise<Group>;
   setRole(group: string, user: string, role: string): Promise<void>;
@@ -232,7 +257,11 @@ export interface Membership {
 }
 
 export interface Group extends Membership {
-  readonly members: readonly { readonly user: string; readonly role: string; readonly inviter: string | null }[];
+  readonly members: readonly {
+    readonly user: string;
+    readonly role: string;
+    readonly inviter: string | null;
+  }[];
   /** Only admins see them. */
   readonly invitations: readonly Invitation[];
 }
@@ -270,26 +299,39 @@ export interface Query<T = unknown> {
  * One branch of `or` must hold as well: `{ done: false, or: [{ urgent: true }, { due: { lt: 5 } }] }`. All branches together have up to
  * 32 conditions and 100 values. A branch has no `or`, and no condition on the key.
  */
-export type Where<T = unknown> = string extends FieldPath<T>
-  ? { readonly [path: string]: Scalar | Conditions | readonly Branch[] }
-  : Branch<T> & { readonly __key__?: string | Conditions; readonly or?: readonly Branch<T>[] };
+export type Where<T = unknown> =
+  string extends FieldPath<T>
+    ? { readonly [path: string]: Scalar | Conditions | readonly Branch[] }
+    : Branch<T> & { readonly __key__?: string | Conditions; readonly or?: readonly Branch<T>[] };
 
 /**
  * The paths of the fields of `T`, such as `'customer.city'`. They lead through arrays, and their first four names are checked.
  * Without a type, each text is a path.
  */
-export type FieldPath<T, Above extends unknown[] = []> = unknown extends T ? string
-  : T extends Scalar | Uint8Array | undefined ? never
-  : Above['length'] extends 4 ? string
-  : T extends readonly (infer E)[] ? FieldPath<Exclude<E, readonly unknown[]>, Above>
-  : string extends keyof T ? string
-  : { [K in keyof T & (string | number)]: FieldName<`${K}`> | `${FieldName<`${K}`>}.${FieldPath<T[K], [...Above, K]>}` }[keyof T & (string | number)];
+export type FieldPath<T, Above extends unknown[] = []> = unknown extends T
+  ? string
+  : T extends Scalar | Uint8Array | undefined
+    ? never
+    : Above['length'] extends 4
+      ? string
+      : T extends readonly (infer E)[]
+        ? FieldPath<Exclude<E, readonly unknown[]>, Above>
+        : string extends keyof T
+          ? string
+          : {
+              [K in keyof T & (string | number)]:
+                FieldName<`${K}`> | `${FieldName<`${K}`>}.${FieldPath<T[K], [...Above, K]>}`;
+            }[keyof T & (string | number)];
 
 /** A name in a path. One that needs a backslash is not checked further. */
-export type FieldName<K extends string> = K extends `${string}${'.' | ',' | '\\'}${string}` ? `${string}\\${string}` : K;
+export type FieldName<K extends string> = K extends `${string}${'.' | ',' | '\\'}${string}`
+  ? `${string}\\${string}`
+  : K;
 
 /** `undefined` gives `bad_query`. It is listed because TypeScript infers it for the fields of the other branches. */
-export type Branch<T = unknown> = { readonly [P in FieldPath<T>]?: Scalar | Conditions | undefined };
+export type Branch<T = unknown> = {
+  readonly [P in FieldPath<T>]?: Scalar | Conditions | undefined;
+};
 
 /** One path, or several. */
 export type Paths<T = unknown> = FieldPath<T> | readonly FieldPath<T>[];
@@ -305,10 +347,16 @@ export interface Projection<T = unknown> extends Pick<Row, 'key' | 'collection' 
   readonly fields: unknown extends T ? { readonly [name: string]: Json } : Selected<T>;
 }
 
-export type Selected<T> = T extends readonly (infer E)[] ? readonly Selected<E>[] : { readonly [K in keyof T]?: Selected<T[K]> };
+export type Selected<T> = T extends readonly (infer E)[]
+  ? readonly Selected<E>[]
+  : { readonly [K in keyof T]?: Selected<T[K]> };
 
 /** Up to 8 aggregates in all. Each element of an array counts, and of concurrent values only the one that is shown. */
-export type AggregateQuery<T = unknown> = Query<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> } & ({ sum: unknown } | { min: unknown } | { max: unknown });
+export type AggregateQuery<T = unknown> = Query<T> & {
+  sum?: Paths<T>;
+  min?: Paths<T>;
+  max?: Paths<T>;
+} & ({ sum: unknown } | { min: unknown } | { max: unknown });
 
 /** The aggregates of all matching rows, valid or not, by path. */
 export interface Aggregates {
@@ -370,7 +418,11 @@ export interface Page<R> {
  * loading, or it has more than 1,000 keys and is still being searched, in slices that let the page respond.
  * `beyondRange` says that the query can match keys that this browser does not keep. Then `complete` stays false.
  */
-export type Rows<R> = readonly R[] & { readonly cursor?: string; readonly complete: boolean; readonly beyondRange: boolean };
+export type Rows<R> = readonly R[] & {
+  readonly cursor?: string;
+  readonly complete: boolean;
+  readonly beyondRange: boolean;
+};
 
 /** The values that concurrent writes have left, by path; `''` is the whole key. The last one is shown. */
 export type Conflicts = { readonly [path: string]: readonly Json[] };
@@ -400,7 +452,8 @@ export interface Row<T = unknown> {
  *   otherwise at least once a minute.
  * - `gone`: the keyspace does not exist. The copy was deleted, and follows the next keyspace with that name.
  */
-export type CollectionState = 'remote' | 'loading' | 'failed' | 'cached' | 'live' | 'forbidden' | 'gone';
+export type CollectionState =
+  'remote' | 'loading' | 'failed' | 'cached' | 'live' | 'forbidden' | 'gone';
 
 /** The keys that meet all given members, compared by their bytes in UTF-8. An empty range, or a bound over 512 bytes, gives `bad_request`. */
 export interface KeyRange {
@@ -496,7 +549,10 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
    * has caught up with it once; when that changes, `rows` may be empty. Returns a function that ends the calls.
    * Throws `bad_request` if a `prefix` reaches beyond `range`.
    */
-  onChanges(listener: (rows: readonly Changed<V>[], complete: boolean) => void, options?: { prefix?: string }): () => void;
+  onChanges(
+    listener: (rows: readonly Changed<V>[], complete: boolean) => void,
+    options?: { prefix?: string },
+  ): () => void;
 }
 
 /**
@@ -530,7 +586,9 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   /** `undefined` if there are none. Writing a field resolves its conflict. */
   conflicts(id: string): Conflicts | undefined;
   /** The rows that results leave out: no objects, or refused by the schema. From the first use on, it fills in the background. */
-  readonly invalid: Live<readonly { readonly id: string; readonly value: unknown; readonly issues: readonly Issue[] }[]>;
+  readonly invalid: Live<
+    readonly { readonly id: string; readonly value: unknown; readonly issues: readonly Issue[] }[]
+  >;
 }
 
 /** Keys of any type. Rows have plain JSON; a handle has the typed value, such as the bytes of a register. */
@@ -595,7 +653,11 @@ export interface Handle<T> extends Observable<T | undefined> {
 }
 
 export type Patch<T, C = Change> = { readonly [K in keyof T]?: FieldPatch<T[K], C> | null };
-export type FieldPatch<V, C> = V extends number | bigint | readonly unknown[] ? V | C : V extends object ? Patch<V, C> : V;
+export type FieldPatch<V, C> = V extends number | bigint | readonly unknown[]
+  ? V | C
+  : V extends object
+    ? Patch<V, C>
+    : V;
 
 /** A field of a patch that merges with concurrent changes. */
 export interface Change {
@@ -661,11 +723,27 @@ export class ShoalError extends Error {
    * `resource` and `retry_after_ms` for `overloaded`, and `quota`, `scope` and `limit` for `quota_exceeded`.
    */
   readonly problem?: Readonly<{
-    version?: number; value?: number; fence?: number; place?: string; command?: string; resource?: string; retry_after_ms?: number;
-    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections'; scope?: string; limit?: number; issues?: readonly Issue[]; idempotency_key?: string;
+    version?: number;
+    value?: number;
+    fence?: number;
+    place?: string;
+    command?: string;
+    resource?: string;
+    retry_after_ms?: number;
+    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections';
+    scope?: string;
+    limit?: number;
+    issues?: readonly Issue[];
+    idempotency_key?: string;
   }>;
   /** After `refused`: each action of the transaction whose condition does not hold. `at` is its address as it was passed. */
   readonly unmet?: readonly Readonly<{
-    index: number; at: string | readonly string[]; code: string; detail: string; version?: number; value?: number; fence?: number;
+    index: number;
+    at: string | readonly string[];
+    code: string;
+    detail: string;
+    version?: number;
+    value?: number;
+    fence?: number;
   }>[];
 }

@@ -8,4 +8,7 @@ export { ShoalError } from './errors.js';
 export { add, addToSet, removeFromSet } from './page/handles.js';
 
 export const open = (options) =>
-  openWith({ wasm: Uint8Array.from(atob(module), (character) => character.charCodeAt(0)), ...options });
+  openWith({
+    wasm: Uint8Array.from(atob(module), (character) => character.charCodeAt(0)),
+    ...options,
+  });

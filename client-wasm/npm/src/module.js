@@ -21,5 +21,7 @@ async function compiled(wasm) {
   // Browsers can compile the file while it arrives, and cache the result, only if the server sends its content
   // type.
   const isNamed = wasm.headers.get('content-type')?.startsWith('application/wasm');
-  return isNamed ? WebAssembly.compileStreaming(wasm) : WebAssembly.compile(await wasm.arrayBuffer());
+  return isNamed
+    ? WebAssembly.compileStreaming(wasm)
+    : WebAssembly.compile(await wasm.arrayBuffer());
 }

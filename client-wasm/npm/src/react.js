@@ -4,4 +4,5 @@
 
 import { useSyncExternalStore } from 'react';
 
-export const useShoal = (source, select = source.getSnapshot) => useSyncExternalStore(source.subscribe, select, select);
+export const useShoal = (source, select = source.getSnapshot) =>
+  useSyncExternalStore(source.subscribe, select, select);

@@ -10,7 +10,21 @@
 
 import type { Action, Bounds, Fenced, Lease, LockOptions } from './consistent.js';
 import type { Files } from './files/remote.js';
-import type { Aggregates, Conflicts, Element, Group, Json, Level, Membership, Patch, Paths, Query, Selected, Shoal, Where } from './index.js';
+import type {
+  Aggregates,
+  Conflicts,
+  Element,
+  Group,
+  Json,
+  Level,
+  Membership,
+  Patch,
+  Paths,
+  Query,
+  Selected,
+  Shoal,
+  Where,
+} from './index.js';
 import { ShoalError } from './index.js';
 
 export { ShoalError };
@@ -78,7 +92,11 @@ export class Client implements AsyncDisposable {
   /** Reads a key as plain JSON; `null` if it is absent. */
   getDocument<T = unknown>(address: Address, options?: ReadOptions): Promise<Document<T> | null>;
   /** Writes a whole document of up to 256 fields. With `after`, it fails with `counter_changed` if it cannot tell which additions were read. */
-  putDocument<T extends object = object>(address: Address, value: T, options?: WriteOptions & Expiry & After<Document>): Promise<Written>;
+  putDocument<T extends object = object>(
+    address: Address,
+    value: T,
+    options?: WriteOptions & Expiry & After<Document>,
+  ): Promise<Written>;
   /**
    * Changes up to 256 fields by a JSON merge patch (RFC 7396). A value can also be an `Operation`, or an array of them for a set.
    * A patch creates an absent document; under `delete_wins` it fails with `not_found`. A consistent keyspace takes no `Operation`, but
@@ -92,28 +110,55 @@ export class Client implements AsyncDisposable {
   /** Reads a key of any type. An absent key is an entry that `isAbsent`. */
   get<T = unknown>(address: Address, options?: ReadOptions): Promise<Entry<T>>;
   /** Writes a JSON value, or a `Uint8Array` of `contentType`. Without `after`, it replaces the present value. */
-  put(address: Address, value: unknown, options?: WriteOptions & Expiry & After<Entry> & { contentType?: string }): Promise<Written>;
+  put(
+    address: Address,
+    value: unknown,
+    options?: WriteOptions & Expiry & After<Entry> & { contentType?: string },
+  ): Promise<Written>;
   /**
    * Replaces the siblings of a register by the result of `merge`, and keeps their expiry. A concurrent write becomes a new sibling;
    * under `lww`, one of the two is lost. In a consistent keyspace, `merge` gets no value or one, and is called again.
    */
-  update<T = unknown>(address: Address, merge: (siblings: T[]) => T | Promise<T>, options?: WriteOptions & { expiresIn?: number }): Promise<Written>;
+  update<T = unknown>(
+    address: Address,
+    merge: (siblings: T[]) => T | Promise<T>,
+    options?: WriteOptions & { expiresIn?: number },
+  ): Promise<Written>;
   delete(address: Address, options?: WriteOptions & After<Entry | Document>): Promise<Written>;
   /** Applies an operation. It counts once, however often the client has to send it, unless the result says `atLeastOnce`. */
-  apply(address: Address, operation: Operation, options?: WriteOptions & { expiresIn?: number; quorum?: 'strict' | 'sloppy' }): Promise<Written>;
+  apply(
+    address: Address,
+    operation: Operation,
+    options?: WriteOptions & { expiresIn?: number; quorum?: 'strict' | 'sloppy' },
+  ): Promise<Written>;
   /** Sends the `write` of an `UnknownOutcome` again. */
   repeat(write: PendingWrite, options?: CallOptions): Promise<Written>;
   /** Reads up to 1,000 keys with one request. Returns an entry or an error for each. */
-  getMany<T = unknown>(addresses: readonly Address[], options?: LevelOptions): Promise<(Entry<T> | ShoalError)[]>;
+  getMany<T = unknown>(
+    addresses: readonly Address[],
+    options?: LevelOptions,
+  ): Promise<(Entry<T> | ShoalError)[]>;
   /** Applies up to 1,000 independent operations. They have no session, so the request is not repeated once it may be stored. */
-  applyMany(operations: readonly (readonly [Address, Operation])[], options?: WriteOptions): Promise<(Written | ShoalError)[]>;
+  applyMany(
+    operations: readonly (readonly [Address, Operation])[],
+    options?: WriteOptions,
+  ): Promise<(Written | ShoalError)[]>;
 
   /** Writes a JSON value into an absent key of a consistent keyspace, or fails with `exists`. Returns its version. */
   create(address: Address, value: unknown, options?: CallOptions & Expiry): Promise<number>;
   /** Writes a JSON value if the key still has `version`, or fails with `changed` or `absent`. Returns the new version. */
-  replace(address: Address, version: number, value: unknown, options?: CallOptions & Expiry & Fenced): Promise<number>;
+  replace(
+    address: Address,
+    version: number,
+    value: unknown,
+    options?: CallOptions & Expiry & Fenced,
+  ): Promise<number>;
   /** Adds to a number in a consistent keyspace, or fails with `too_little` or `too_much`. Returns the result; beyond 2^53 as a `bigint`. */
-  add(address: Address, by: number | bigint, options?: CallOptions & Bounds & Fenced): Promise<number>;
+  add(
+    address: Address,
+    by: number | bigint,
+    options?: CallOptions & Bounds & Fenced,
+  ): Promise<number>;
   /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
   next(address: Address, count?: number, options?: CallOptions): Promise<number>;
   /**
@@ -121,7 +166,10 @@ export class Client implements AsyncDisposable {
    * `error.unmet` lists, and with `conflict` if the keys stay busy. After an `UnknownOutcome`, pass the same actions and its
    * `problem.idempotency_key` within a minute to learn the outcome.
    */
-  commit(actions: readonly Action[], options?: CallOptions & { idempotencyKey?: string }): Promise<ActionResult[]>;
+  commit(
+    actions: readonly Action[],
+    options?: CallOptions & { idempotencyKey?: string },
+  ): Promise<ActionResult[]>;
   /** Reads up to 100 different keys of consistent keyspaces as they were at one moment. */
   snapshot<T = unknown>(addresses: readonly Address[], options?: CallOptions): Promise<Entry<T>[]>;
   /**
@@ -136,23 +184,46 @@ export class Client implements AsyncDisposable {
   scan<T = unknown>(address: Address, options?: ScanOptions): AsyncGenerator<Entry<T>, void>;
   scanPage<T = unknown>(address: Address, options?: ScanOptions): Promise<Page<Entry<T>>>;
   /** Yields the matching documents; all of them without a `limit`. Fails with `bad_query`, or `needs_index` if there are too many to sort. */
-  find<T = unknown>(address: Address, options?: NoInfer<FindOptions<T>>): AsyncGenerator<Document<T>, void>;
-  findPage<T = unknown>(address: Address, options?: NoInfer<FindOptions<T>>): Promise<Page<Document<T>>>;
+  find<T = unknown>(
+    address: Address,
+    options?: NoInfer<FindOptions<T>>,
+  ): AsyncGenerator<Document<T>, void>;
+  findPage<T = unknown>(
+    address: Address,
+    options?: NoInfer<FindOptions<T>>,
+  ): Promise<Page<Document<T>>>;
   /** Yields up to 32 fields of the rows of `find`. */
-  select<T = unknown>(address: Address, fields: NoInfer<Paths<T>>, options?: NoInfer<FindOptions<T>>): AsyncGenerator<Projection<T>, void>;
-  selectPage<T = unknown>(address: Address, fields: NoInfer<Paths<T>>, options?: NoInfer<FindOptions<T>>): Promise<Page<Projection<T>>>;
+  select<T = unknown>(
+    address: Address,
+    fields: NoInfer<Paths<T>>,
+    options?: NoInfer<FindOptions<T>>,
+  ): AsyncGenerator<Projection<T>, void>;
+  selectPage<T = unknown>(
+    address: Address,
+    fields: NoInfer<Paths<T>>,
+    options?: NoInfer<FindOptions<T>>,
+  ): Promise<Page<Projection<T>>>;
   /** Counts the rows of `find`. The nodes read them, so its time grows with their number. */
   count<T = unknown>(address: Address, options?: NoInfer<CountOptions<T>>): Promise<number>;
   /** Returns the count with up to 8 sums, minima and maxima. */
-  aggregate<T = unknown>(address: Address, options?: NoInfer<CountOptions<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> }>): Promise<Aggregates>;
+  aggregate<T = unknown>(
+    address: Address,
+    options?: NoInfer<CountOptions<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> }>,
+  ): Promise<Aggregates>;
   /** Deletes the keys of a collection or keyspace, and returns their number. `dryRun` only counts. After an error, call it again for the rest. */
-  clear(address: Address, options?: Scope & WriteOptions & { prefix?: string; dryRun?: boolean }): Promise<number>;
+  clear(
+    address: Address,
+    options?: Scope & WriteOptions & { prefix?: string; dryRun?: boolean },
+  ): Promise<number>;
   /**
    * Yields the content of a collection or keyspace (unless `initial` is false), and then every change. Store `change.position` after the
    * work for a change, and pass it to continue there; the last changes may come again. The watch leaves a node that stops or hangs. It throws
    * if no node has served it for `timeoutMs`, if the token is refused, and with `keyspace_gone` or `limit`. It ends when the client is closed.
    */
-  watch<T = unknown>(address: Address, options?: CallOptions & { position?: string | null; below?: boolean; initial?: boolean }): AsyncGenerator<Change<T>, void>;
+  watch<T = unknown>(
+    address: Address,
+    options?: CallOptions & { position?: string | null; below?: boolean; initial?: boolean },
+  ): AsyncGenerator<Change<T>, void>;
   /** Returns the files that are stored in a collection. */
   files(path: string | readonly string[]): Files;
 
@@ -160,34 +231,65 @@ export class Client implements AsyncDisposable {
    * Creates an index of one to four fields, unless the same one exists. It needs `admin`. The index serves each collection at or below
    * `address`, or with `across` the whole keyspace. With `wait` the call returns when the index is built, however long that takes.
    */
-  createIndex<T = unknown>(address: Address, paths: NoInfer<Paths<T>>, options?: CallOptions & { name?: string; across?: boolean; wait?: boolean }): Promise<Index>;
+  createIndex<T = unknown>(
+    address: Address,
+    paths: NoInfer<Paths<T>>,
+    options?: CallOptions & { name?: string; across?: boolean; wait?: boolean },
+  ): Promise<Index>;
   indexes(keyspace: string, options?: CallOptions): Promise<Index[]>;
   /** Removes an index, or fails with `not_found`. */
   dropIndex(keyspace: string, name: string, options?: CallOptions): Promise<void>;
   /** Lists the keyspaces. Their settings have the names of the JSON API. */
-  keyspaces(options?: CallOptions): Promise<{ readonly name: string; readonly settings: { readonly [name: string]: Json } }[]>;
+  keyspaces(
+    options?: CallOptions,
+  ): Promise<{ readonly name: string; readonly settings: { readonly [name: string]: Json } }[]>;
   /** Lists the collections, or those at and `below` one, in no particular order. The nodes read all their content. */
-  collections(keyspace: string, options?: LevelOptions & { prefix?: string; below?: string }): Promise<CollectionSize[]>;
+  collections(
+    keyspace: string,
+    options?: LevelOptions & { prefix?: string; below?: string },
+  ): Promise<CollectionSize[]>;
   /** Creates a keyspace, or fails with `keyspace_exists`. */
   createKeyspace(name: string, options: CallOptions & KeyspaceSettings): Promise<void>;
   /** Removes a keyspace with all its data. */
   dropKeyspace(name: string, options?: CallOptions): Promise<void>;
 
   /** Returns the caller, and its grants outside of groups. */
-  me(options?: CallOptions): Promise<Readonly<{ user: string | null; issuer: string | null; email: string | null; grants: readonly string[] }>>;
+  me(options?: CallOptions): Promise<
+    Readonly<{
+      user: string | null;
+      issuer: string | null;
+      email: string | null;
+      grants: readonly string[];
+    }>
+  >;
   /** Creates a group. That of a service, which needs `write:access`, has no members. The same `nonce` of 32 hex digits gives the same group. */
-  createGroup(kind: string, options?: CallOptions & { nonce?: string }): Promise<GroupSummary & { readonly role: string | null }>;
-  showGroup(id: string, options?: CallOptions): Promise<Omit<Group, 'role'> & { readonly role: string | null; readonly deleted: boolean }>;
+  createGroup(
+    kind: string,
+    options?: CallOptions & { nonce?: string },
+  ): Promise<GroupSummary & { readonly role: string | null }>;
+  showGroup(
+    id: string,
+    options?: CallOptions,
+  ): Promise<Omit<Group, 'role'> & { readonly role: string | null; readonly deleted: boolean }>;
   deleteGroup(id: string, options?: CallOptions): Promise<void>;
   /** Adds a user by its id, or changes its role. Adding needs `write:access`. */
   addMember(group: string, user: string, role: string, options?: CallOptions): Promise<void>;
   removeMember(group: string, user: string, options?: CallOptions): Promise<void>;
   /** Returns an invitation for one person, valid for `expiresIn` seconds (default and limit: 7 days). A page accepts its `code`. */
-  invite(group: string, role: string, options?: CallOptions & { email?: string; expiresIn?: number }): Promise<{ readonly id: string; readonly code: string }>;
+  invite(
+    group: string,
+    role: string,
+    options?: CallOptions & { email?: string; expiresIn?: number },
+  ): Promise<{ readonly id: string; readonly code: string }>;
   /** Yields the memberships of a user. It needs `read:access`. */
   groups(options: CallOptions & { user: string }): AsyncGenerator<Membership, void>;
   /** Yields all groups. It needs `read:access`. */
-  groups(options?: CallOptions): AsyncGenerator<GroupSummary & { readonly deleted: boolean; readonly members_count: number }, void>;
+  groups(
+    options?: CallOptions,
+  ): AsyncGenerator<
+    GroupSummary & { readonly deleted: boolean; readonly members_count: number },
+    void
+  >;
   /** Yields the users who have logged in. It needs `read:access`. */
   users(options?: CallOptions & { search?: string; email?: string }): AsyncGenerator<Profile, void>;
   /** Returns the id of a user, also before the first login. `issuer` is its name in the policy. */
@@ -232,9 +334,17 @@ export interface Transaction {
   get<T = unknown>(address: Address): Promise<T | null>;
   snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | null)[]>;
   /** Writes a JSON value. Unless it names a lifetime or has `newLifetime`, it keeps that of the value that was read. */
-  put(address: Address, value: unknown, options?: Expiry & Fenced & { newLifetime?: boolean }): void;
+  put(
+    address: Address,
+    value: unknown,
+    options?: Expiry & Fenced & { newLifetime?: boolean },
+  ): void;
   /** The transaction is `refused` unless the value matches `where`. */
-  patch<T = unknown>(address: Address, changes: NoInfer<Changes<T, never>>, options?: { where?: NoInfer<Where<T>> } & Expiry & Fenced): void;
+  patch<T = unknown>(
+    address: Address,
+    changes: NoInfer<Changes<T, never>>,
+    options?: { where?: NoInfer<Where<T>> } & Expiry & Fenced,
+  ): void;
   add(address: Address, by: number | bigint, options?: Bounds & Fenced): void;
   delete(address: Address, options?: Fenced): void;
 }
@@ -353,14 +463,32 @@ export interface CollectionSize {
 }
 
 /** The settings of `shoal keyspace create`. `ttl` and `ttlMax` are in seconds. */
-export type KeyspaceSettings = ({ conflict: 'siblings' | 'lww' | 'delete_wins' } | { consistent: true }) & {
-  n?: number; r?: number; w?: number; layout?: 'collection' | 'key'; quorum?: 'strict' | 'sloppy'; ttl?: number; ttlMax?: number;
-  noDictionary?: boolean; regions?: readonly string[]; confined?: boolean; area?: string; level?: Level;
+export type KeyspaceSettings = (
+  { conflict: 'siblings' | 'lww' | 'delete_wins' } | { consistent: true }
+) & {
+  n?: number;
+  r?: number;
+  w?: number;
+  layout?: 'collection' | 'key';
+  quorum?: 'strict' | 'sloppy';
+  ttl?: number;
+  ttlMax?: number;
+  noDictionary?: boolean;
+  regions?: readonly string[];
+  confined?: boolean;
+  area?: string;
+  level?: Level;
 };
 
 export type GroupSummary = Omit<Membership, 'role'>;
 /** The user has chosen `name`, so show it only as text. The issuer has verified `email`. */
-export type Profile = Readonly<{ user: string; issuer: string; subject: string; name: string | null; email: string | null }>;
+export type Profile = Readonly<{
+  user: string;
+  issuer: string;
+  subject: string;
+  name: string | null;
+  email: string | null;
+}>;
 
 /**
  * The key with which an application's backend signs tokens for its users.
@@ -392,7 +520,11 @@ export class SigningKey {
    * refuse a token with grants that the key does not have. `audience` is for nodes with the setting
    * `token_audience`.
    */
-  sign(user: string, grants: string[], options?: { lifetime?: number; audience?: string }): Promise<string>;
+  sign(
+    user: string,
+    grants: string[],
+    options?: { lifetime?: number; audience?: string },
+  ): Promise<string>;
 }
 
 /**

@@ -11,7 +11,17 @@ import { copyOf, perform, transaction } from './http/transaction.js';
 import { CHANGED, Transport, transportOf } from './http/transport.js';
 import { Query } from './query/query.js';
 import { pageWrites } from './replica/own-writes.js';
-import { Entry, Operation, atOf, checkAfter, defined, documentOf, encodePatch, membersOf, withDigitsOf } from './server/data.js';
+import {
+  Entry,
+  Operation,
+  atOf,
+  checkAfter,
+  defined,
+  documentOf,
+  encodePatch,
+  membersOf,
+  withDigitsOf,
+} from './server/data.js';
 import { Keys } from './server/keys.js';
 import { OwnWrites } from './server/own-writes.js';
 import { Queries } from './server/queries.js';
@@ -62,23 +72,36 @@ export class Client extends Queries {
 
   async getDocument(address, options) {
     const { r, level } = only(options, 'r level');
-    return this.#keys.read(atOf(address), this.#transport.begin(options), { parameters: { as: 'document', r, level }, convert: documentOf });
+    return this.#keys.read(atOf(address), this.#transport.begin(options), {
+      parameters: { as: 'document', r, level },
+      convert: documentOf,
+    });
   }
 
   async putDocument(address, value, options) {
-    return this.#change(address, new Operation({ document: defined(value) }), only(options, `${TERMS} ${EXPIRY}`));
+    return this.#change(
+      address,
+      new Operation({ document: defined(value) }),
+      only(options, `${TERMS} ${EXPIRY}`),
+    );
   }
 
   async patch(address, changes, options = {}) {
     const { where } = only(options, `where ${TERMS} ${EXPIRY}`);
     // A condition on `undefined` would be lost in JSON.
     new Query({ where });
-    return this.#change(address, new Operation({ patch: encodePatch(changes), where: where ?? undefined }), options);
+    return this.#change(
+      address,
+      new Operation({ patch: encodePatch(changes), where: where ?? undefined }),
+      options,
+    );
   }
 
   async get(address, options) {
     const { r, level } = only(options, 'r level');
-    return this.#keys.read(atOf(address), this.#transport.begin(options), { parameters: { r, level } });
+    return this.#keys.read(atOf(address), this.#transport.begin(options), {
+      parameters: { r, level },
+    });
   }
 
   async put(address, value, options = {}) {
@@ -87,7 +110,11 @@ export class Client extends Queries {
     const copy = valueOf(value);
     checkAfter(after);
     return this.#keys.inTurn(at, options, async (turn) => {
-      const seen = after ?? (turn.settings.conflict === 'siblings' ? await this.#keys.readBeforeWrite(at, turn, options) : null);
+      const seen =
+        after ??
+        (turn.settings.conflict === 'siblings'
+          ? await this.#keys.readBeforeWrite(at, turn, options)
+          : null);
       return this.#put(at, copy, seen?.context, turn, options);
     });
   }
@@ -100,11 +127,19 @@ export class Client extends Queries {
       // Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
       const mayBeWeak = settings.conflict === 'siblings' || (!settings.consistent && w != null);
       for (;;) {
-        const after = await (mayBeWeak ? this.#keys.readBeforeWrite(at, turn, options) : this.#keys.read(at, call, { parameters: { level } }));
+        const after = await (mayBeWeak
+          ? this.#keys.readBeforeWrite(at, turn, options)
+          : this.#keys.read(at, call, { parameters: { level } }));
         const value = valueOf(await call.wait('`merge`', () => merge(after.siblings)));
-        const contentType = after.documents[0]?.values.findLast((one) => one.content_type)?.content_type;
+        const contentType = after.documents[0]?.values.findLast(
+          (one) => one.content_type,
+        )?.content_type;
         try {
-          return await this.#put(at, value, after.context, turn, { ...options, after, contentType });
+          return await this.#put(at, value, after.context, turn, {
+            ...options,
+            after,
+            contentType,
+          });
         } catch (error) {
           if (!CHANGED.includes(error?.code) || call.leftMs <= UPDATE_PAUSE_MS) throw error;
         }
@@ -126,22 +161,46 @@ export class Client extends Queries {
   }
 
   async getMany(addresses, options) {
-    const items = listOf(addresses).map(atOf).map((at) => ({ at, get: true, context: this.#keys.own.contextOf(at) }));
-    return this.#keys.batch(items, parametersOf(only(options, 'level')), this.#transport.begin(options));
+    const items = listOf(addresses)
+      .map(atOf)
+      .map((at) => ({ at, get: true, context: this.#keys.own.contextOf(at) }));
+    return this.#keys.batch(
+      items,
+      parametersOf(only(options, 'level')),
+      this.#transport.begin(options),
+    );
   }
 
   async applyMany(operations, options) {
-    const items = listOf(operations).map(listOf).map(([address, operation]) => ({ ...membersOf(operation), at: atOf(address) }));
-    return this.#keys.batch(items, parametersOf(only(options, 'w level')), this.#transport.begin(options));
+    const items = listOf(operations)
+      .map(listOf)
+      .map(([address, operation]) => ({ ...membersOf(operation), at: atOf(address) }));
+    return this.#keys.batch(
+      items,
+      parametersOf(only(options, 'w level')),
+      this.#transport.begin(options),
+    );
   }
 
   async create(address, value, options) {
-    return (await this.#decide(address, { put: defined(value), if_absent: true }, only(options, EXPIRY))).version;
+    return (
+      await this.#decide(address, { put: defined(value), if_absent: true }, only(options, EXPIRY))
+    ).version;
   }
 
   async replace(address, version, value, options) {
-    if (version == null) throw new ShoalError('bad_request', '`replace` needs the version of a value; use `create` for an absent key');
-    return (await this.#decide(address, { put: defined(value), if_version: version }, only(options, `fence ${EXPIRY}`))).version;
+    if (version == null)
+      throw new ShoalError(
+        'bad_request',
+        '`replace` needs the version of a value; use `create` for an absent key',
+      );
+    return (
+      await this.#decide(
+        address,
+        { put: defined(value), if_version: version },
+        only(options, `fence ${EXPIRY}`),
+      )
+    ).version;
   }
 
   async add(address, by, options = {}) {
@@ -154,22 +213,42 @@ export class Client extends Queries {
   }
 
   async commit(actions, options) {
-    const results = await perform(this.#sender(options), actions, only(options, 'idempotencyKey').idempotencyKey);
-    return results.map(({ version, record, value = new Entry(record).value, superseded = false }) => ({ version, value, superseded }));
+    const results = await perform(
+      this.#sender(options),
+      actions,
+      only(options, 'idempotencyKey').idempotencyKey,
+    );
+    return results.map(
+      ({ version, record, value = new Entry(record).value, superseded = false }) => ({
+        version,
+        value,
+        superseded,
+      }),
+    );
   }
 
   async snapshot(addresses, options) {
-    const results = await perform(this.#sender(only(options)), listOf(addresses).map((at) => ({ at, get: true })));
+    const results = await perform(
+      this.#sender(only(options)),
+      listOf(addresses).map((at) => ({ at, get: true })),
+    );
     return results.map(({ record }) => new Entry(record));
   }
 
   async transaction(work, options) {
     const { ms, signal } = this.#transport.begin(only(options));
-    return transaction(this.#sender(options), (tx) => work(adapted(tx)), { seconds: ms / 1000, signal });
+    return transaction(this.#sender(options), (tx) => work(adapted(tx)), {
+      seconds: ms / 1000,
+      signal,
+    });
   }
 
   async lock(address, options) {
-    const { timeoutMs = Infinity, wait = timeoutMs / 1000, ...rest } = only(options, 'seconds holder wait onLost');
+    const {
+      timeoutMs = Infinity,
+      wait = timeoutMs / 1000,
+      ...rest
+    } = only(options, 'seconds holder wait onLost');
     return acquire(new Versioned(this.#nodes, address), { ...rest, wait }, this.#transport.closed);
   }
 
@@ -193,7 +272,12 @@ export class Client extends Queries {
     checkAfter(after);
     return this.#keys.inTurn(at, options, (turn) => {
       const write = turn.settings.consistent
-        ? post(at, withDigitsOf(after, members), members.document ? keepingExpiry(options) : options, after)
+        ? post(
+            at,
+            withDigitsOf(after, members),
+            members.document ? keepingExpiry(options) : options,
+            after,
+          )
         : post(at, after ? membersOf(operation.after(after)) : members, options);
       return this.#keys.write(write, turn);
     });
@@ -204,8 +288,18 @@ export class Client extends Queries {
     const { after, contentType = 'application/octet-stream' } = options;
     const [context = 'none', unchanged] = turn.settings.consistent ? [undefined, after] : [seen];
     const isBytes = value instanceof Uint8Array;
-    const write = post(at, isBytes ? {} : withDigitsOf(after, { put: value, context }), keepingExpiry(options), unchanged);
-    if (isBytes) Object.assign(write, { method: 'PUT', body: value, headers: { ...write.headers, 'content-type': contentType, 'shoal-context': context } });
+    const write = post(
+      at,
+      isBytes ? {} : withDigitsOf(after, { put: value, context }),
+      keepingExpiry(options),
+      unchanged,
+    );
+    if (isBytes)
+      Object.assign(write, {
+        method: 'PUT',
+        body: value,
+        headers: { ...write.headers, 'content-type': contentType, 'shoal-context': context },
+      });
     return this.#keys.write(write, turn);
   }
 
@@ -216,25 +310,54 @@ export class Client extends Queries {
 }
 
 function connect(nodes, options, closed) {
-  const { region, failover, ...rest } = only(options, 'token timeoutMs region failover level fetch', '');
-  if (![undefined, 'local', 'global', 'each'].includes(rest.level)) throw new ShoalError('config', '`level` must be local, global or each');
-  return new Transport({ ...rest, closed, check: () => closed.throwIfAborted() }, (transport) => new ServerRoutes(transport, nodes, { region, failover }));
+  const { region, failover, ...rest } = only(
+    options,
+    'token timeoutMs region failover level fetch',
+    '',
+  );
+  if (![undefined, 'local', 'global', 'each'].includes(rest.level))
+    throw new ShoalError('config', '`level` must be local, global or each');
+  return new Transport(
+    { ...rest, closed, check: () => closed.throwIfAborted() },
+    (transport) => new ServerRoutes(transport, nodes, { region, failover }),
+  );
 }
 
 // Returns the write of an operation, on the condition that the key is as the read `unchanged` has seen it.
 function post(at, members, options, unchanged) {
-  const condition = unchanged && (unchanged.version === null ? { 'if-none-match': '*' } : { 'if-match': `"${unchanged.version}"` });
-  const headers = { 'content-type': 'application/json', 'shoal-fence': options.fence, ...condition };
-  return { at, method: 'POST', parameters: parametersOf(options), headers, body: stringify(members) };
+  const condition =
+    unchanged &&
+    (unchanged.version === null
+      ? { 'if-none-match': '*' }
+      : { 'if-match': `"${unchanged.version}"` });
+  const headers = {
+    'content-type': 'application/json',
+    'shoal-fence': options.fence,
+    ...condition,
+  };
+  return {
+    at,
+    method: 'POST',
+    parameters: parametersOf(options),
+    headers,
+    body: stringify(members),
+  };
 }
 
 // Returns a transaction of consistent.js with the conventions of this client.
 function adapted(tx) {
-  const terms = (options, names) => ({ ...options, ...parametersOf(only(options, `fence ${names}`, '')) });
+  const terms = (options, names) => ({
+    ...options,
+    ...parametersOf(only(options, `fence ${names}`, '')),
+  });
   return {
     get: async (at) => (await tx.get(at)) ?? null,
     snapshot: async (addresses) => (await tx.snapshot(addresses)).map((value) => value ?? null),
-    put: (at, value, options) => tx.put(at, value, { ...terms(options, `newLifetime ${EXPIRY}`), new_lifetime: options?.newLifetime }),
+    put: (at, value, options) =>
+      tx.put(at, value, {
+        ...terms(options, `newLifetime ${EXPIRY}`),
+        new_lifetime: options?.newLifetime,
+      }),
     patch: (at, changes, options) => tx.patch(at, changes, terms(options, `where ${EXPIRY}`)),
     add: (at, by, options) => tx.add(at, by, terms(options, 'least most')),
     delete: (at, options) => tx.delete(at, terms(options, '')),
@@ -242,11 +365,21 @@ function adapted(tx) {
 }
 
 function listOf(items) {
-  if (!Array.isArray(items)) throw new ShoalError('bad_request', `expected an array, not a ${typeof items}`);
+  if (!Array.isArray(items))
+    throw new ShoalError('bad_request', `expected an array, not a ${typeof items}`);
   return items;
 }
 
-const parametersOf = ({ w, level, quorum, expiresIn, expiresAt }) => ({ w, level, quorum, expires_in: expiresIn ?? undefined, expires_at: expiresAt ?? undefined });
-const keepingExpiry = (options) => ((options.expiresIn ?? options.expiresAt) == null ? { ...options, expiresAt: options.after?.expiresAt } : options);
+const parametersOf = ({ w, level, quorum, expiresIn, expiresAt }) => ({
+  w,
+  level,
+  quorum,
+  expires_in: expiresIn ?? undefined,
+  expires_at: expiresAt ?? undefined,
+});
+const keepingExpiry = (options) =>
+  (options.expiresIn ?? options.expiresAt) == null
+    ? { ...options, expiresAt: options.after?.expiresAt }
+    : options;
 // All attempts must send the value as it was at the call.
 const valueOf = (value) => (value instanceof Uint8Array ? new Uint8Array(value) : copyOf(value));

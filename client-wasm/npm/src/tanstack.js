@@ -9,7 +9,10 @@ import { flawOf, isFields, stringify } from './values/json.js';
 const VIRTUAL = /^\$(synced|origin|key|collectionId|hasPendingWrites)$/;
 
 export function shoalCollection(documents) {
-  const each = (write) => async ({ transaction }) => void (await Promise.all(transaction.mutations.map(async (one) => write(one))));
+  const each =
+    (write) =>
+    async ({ transaction }) =>
+      void (await Promise.all(transaction.mutations.map(async (one) => write(one))));
   return {
     getKey: ({ id }) => id,
     sync: { rowUpdateMode: 'full', sync: (target) => sync(documents, target) },
@@ -27,31 +30,43 @@ function sync(documents, { collection, begin, write, commit, markReady, markErro
   const changed = (rows, isComplete) => {
     begin();
     for (const { key, value } of rows) {
-      write(value ? { type: known.has(key) ? 'update' : 'insert', value } : { type: 'delete', key });
+      write(
+        value ? { type: known.has(key) ? 'update' : 'insert', value } : { type: 'delete', key },
+      );
       value ? known.add(key) : known.delete(key);
     }
     commit();
     if (isComplete && collection.status !== 'ready') markReady();
   };
-  const check = () => collection.status === 'loading' && ['forbidden', 'gone', 'failed'].includes(documents.state) && markError(documents.error);
+  const check = () =>
+    collection.status === 'loading' &&
+    ['forbidden', 'gone', 'failed'].includes(documents.state) &&
+    markError(documents.error);
   const stops = [documents.onChanges(changed), documents.subscribe(check)];
   check();
   return () => stops.forEach((stop) => stop());
 }
 
-const fieldsOf = (row) => Object.fromEntries(Object.entries(row).filter(([name]) => !VIRTUAL.test(name)));
+const fieldsOf = (row) =>
+  Object.fromEntries(Object.entries(row).filter(([name]) => !VIRTUAL.test(name)));
 
 // Returns the merge patch that leads from one value to another; `undefined` if they are equal.
 function patchOf(before, after) {
   if (after === undefined) return before === undefined ? undefined : null;
   // In a patch, a bare `null` would remove the field, and `{}` would change nothing.
-  if (!hasFields(after)) return stringify(before) === stringify(after) && !flawOf(before) === !flawOf(after) ? undefined : { toJSON: () => after };
+  if (!hasFields(after))
+    return stringify(before) === stringify(after) && !flawOf(before) === !flawOf(after)
+      ? undefined
+      : { toJSON: () => after };
 
   const old = new Map(Object.entries(hasFields(before) ? before : {}));
   const now = new Map(Object.entries(after));
   const names = [...new Set([...old.keys(), ...now.keys()])];
-  const patches = names.map((name) => [name, patchOf(old.get(name), now.get(name))]).filter(([, patch]) => patch !== undefined);
+  const patches = names
+    .map((name) => [name, patchOf(old.get(name), now.get(name))])
+    .filter(([, patch]) => patch !== undefined);
   return patches.length > 0 ? Object.fromEntries(patches) : undefined;
 }
 
-const hasFields = (value) => isFields(value) && Object.values(value).some((field) => field !== undefined);
+const hasFields = (value) =>
+  isFields(value) && Object.values(value).some((field) => field !== undefined);

@@ -16,10 +16,21 @@ import { Reading, projectionOf, rowOf } from './values/views.js';
 // How long a client waits for a change before the node responds that there was none.
 const LAPSE_MS = 10_000;
 
-export async function sandbox({ replicas = 2, lww = [], deleteWins = ['docs'], wasm, module } = {}) {
-  await Promise.all([load(wasm), init(module === undefined ? undefined : { module_or_path: module })]);
+export async function sandbox({
+  replicas = 2,
+  lww = [],
+  deleteWins = ['docs'],
+  wasm,
+  module,
+} = {}) {
+  await Promise.all([
+    load(wasm),
+    init(module === undefined ? undefined : { module_or_path: module }),
+  ]);
   const node = new Node(new Sandbox(lww, deleteWins));
-  const all = Array.from({ length: replicas }, (_, number) => replica(node, `replica ${number + 1}`));
+  const all = Array.from({ length: replicas }, (_, number) =>
+    replica(node, `replica ${number + 1}`),
+  );
   const close = () => {
     for (const { shoal } of opened) shoal.close({ force: true });
     node.stop();
@@ -38,7 +49,11 @@ async function replica(node, name) {
     if (line.isCut) throw new ShoalError('offline', 'the sandbox is offline');
     return node.query(...about);
   };
-  const shoal = new Shoal(name, { dial, query, urls: [], token: async () => {} }, new MemoryStore());
+  const shoal = new Shoal(
+    name,
+    { dial, query, urls: [], token: async () => {} },
+    new MemoryStore(),
+  );
   shoal.offline = async () => {
     line.isCut = true;
     line.link?.cut();
@@ -86,7 +101,9 @@ class Node {
   // Responds to a query as the JSON API does. Without `scope`, it reads all collections.
   query(keyspace, scope, { count, ...form }) {
     const query = new Query(form);
-    const all = this.#sandbox.readings(keyspace, Date.now()).filter(([collection]) => !scope || collection === scope);
+    const all = this.#sandbox
+      .readings(keyspace, Date.now())
+      .filter(([collection]) => !scope || collection === scope);
     const matches = all.flatMap(([collection, key, ...told]) => {
       const reading = new Reading(told);
       const match = query.match(collection, key, reading);
@@ -94,14 +111,23 @@ class Node {
     });
     const page = { complete: true, index: null, examined: all.length };
     if (count) {
-      const { result } = matches.reduce((totals, { reading }) => totals.add(operandsOfRow(query, reading)), new Totals(query));
+      const { result } = matches.reduce(
+        (totals, { reading }) => totals.add(operandsOfRow(query, reading)),
+        new Totals(query),
+      );
       if (result.error) throw result.error;
       return { ...page, ...result };
     }
 
     const limit = query.limit ?? PAGE_ROWS;
     const shape = form.select ? projectionOf : rowOf;
-    const rows = matches.sort(query.compare).slice(0, limit).map(({ collection, key, reading }) => ({ collection, ...shape(key, reading, query.select) }));
+    const rows = matches
+      .sort(query.compare)
+      .slice(0, limit)
+      .map(({ collection, key, reading }) => ({
+        collection,
+        ...shape(key, reading, query.select),
+      }));
     return { ...page, rows, cursor: matches[limit] && query.cursor(matches[limit - 1]) };
   }
 

@@ -53,7 +53,12 @@ export class ShoalProvider {
   #replaced;
   #threshold = threshold();
 
-  constructor(collection, name, doc, { intervalMs = 500, readOnly = false, onError = console.error } = {}) {
+  constructor(
+    collection,
+    name,
+    doc,
+    { intervalMs = 500, readOnly = false, onError = console.error } = {},
+  ) {
     const { outbox, flushers } = collection.client;
     this.doc = doc;
     this.#collection = collection;
@@ -66,7 +71,7 @@ export class ShoalProvider {
     const changed = (rows, isComplete) => {
       if (isComplete) caughtUp();
       this.#receive(rows);
-      if (isComplete && this.#initial) this.#bufferInitial(), this.#write();
+      if (isComplete && this.#initial) (this.#bufferInitial(), this.#write());
       this.#reviewRejected();
     };
     // This comes first, because it throws if the tab does not keep the document.
@@ -80,7 +85,11 @@ export class ShoalProvider {
       () => LEAVING.forEach((event) => globalThis.removeEventListener?.(event, this.#leave, true)),
       stopChanges,
       outbox.subscribe(() => this.#reviewRejected()),
-      () => (doc.off('update', edited), doc.off('destroy', this.destroy), flushers.delete(this.#write)),
+      () => (
+        doc.off('update', edited),
+        doc.off('destroy', this.destroy),
+        flushers.delete(this.#write)
+      ),
       caughtUp,
     ];
   }
@@ -111,7 +120,14 @@ export class ShoalProvider {
 
   #parse(key) {
     const match = key.startsWith(this.#prefix) && KEY.exec(key.slice(this.#prefix.length));
-    return match && { id: match[1], isSnapshot: match[2] === 's', index: Number(match[3]), count: Number(match[4]) };
+    return (
+      match && {
+        id: match[1],
+        isSnapshot: match[2] === 's',
+        index: Number(match[3]),
+        count: Number(match[4]),
+      }
+    );
   }
 
   #receive(rows) {
@@ -123,7 +139,9 @@ export class ShoalProvider {
       const update = this.#updates.get(id) ?? { parts: new Map() };
       if (bytes instanceof Uint8Array) {
         update.parts.set(key, { index, bytes, pending });
-        pending && !isSnapshot ? this.#unconfirmed.set(key, { bytes }) : this.#unconfirmed.delete(key);
+        pending && !isSnapshot
+          ? this.#unconfirmed.set(key, { bytes })
+          : this.#unconfirmed.delete(key);
         if (RUN.test(key)) this.#unconfirmed.delete(stepped(key, -1));
         if (update.parts.size === count && !update.bytes) arrived.add(id);
       } else {
@@ -135,7 +153,8 @@ export class ShoalProvider {
       update.parts.size > 0 ? this.#updates.set(id, update) : this.#updates.delete(id);
     }
     // Yjs accepts any order, but is fastest if updates follow their dependencies.
-    if (arrived.size > 0) Y.transact(this.doc, () => [...arrived].sort().forEach((id) => this.#apply(id)), this, false);
+    if (arrived.size > 0)
+      Y.transact(this.doc, () => [...arrived].sort().forEach((id) => this.#apply(id)), this, false);
   }
 
   #apply(id) {
@@ -159,7 +178,10 @@ export class ShoalProvider {
 
   // Buffers what the stored updates lack of the document's earlier content.
   #bufferInitial() {
-    const stored = documentOf([...this.#updates.values()].filter(({ bytes }) => bytes), this.doc);
+    const stored = documentOf(
+      [...this.#updates.values()].filter(({ bytes }) => bytes),
+      this.doc,
+    );
     stored.on('update', (update) => this.#buffer.push(update));
     Y.applyUpdate(stored, this.#initial);
     this.#initial = undefined;
@@ -167,13 +189,17 @@ export class ShoalProvider {
 
   #pause() {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => ((this.#timer = undefined), this.#writeIfDue()), this.#options.intervalMs);
+    this.#timer = setTimeout(
+      () => ((this.#timer = undefined), this.#writeIfDue()),
+      this.#options.intervalMs,
+    );
   }
 
   #writeIfDue = () => {
     if (this.#timer || this.#isDestroyed) return;
     const { client, path } = this.#collection;
-    if (this.#pendingCount < PENDING_COUNT_MAX || client.status.state !== 'online') return this.#write();
+    if (this.#pendingCount < PENDING_COUNT_MAX || client.status.state !== 'online')
+      return this.#write();
     if (this.#buffer.every((update) => update === this.#stashed?.update)) return;
 
     const update = Y.mergeUpdates(this.#buffer);
@@ -192,7 +218,8 @@ export class ShoalProvider {
     this.#pause();
 
     const update = Y.mergeUpdates(this.#buffer.splice(0));
-    const isRun = this.#collection.client.status.state !== 'online' && update.length <= SMALL_BYTES_MAX;
+    const isRun =
+      this.#collection.client.status.state !== 'online' && update.length <= SMALL_BYTES_MAX;
     const parts = isRun ? [this.#extendRun(update)] : this.#split('u', update);
     const writes = [...this.#repeatDiscarded(), ...this.#putEdits(parts)];
     this.#written = Promise.all(writes);
@@ -205,13 +232,20 @@ export class ShoalProvider {
     });
     this.#stashed = undefined;
     this.#pendingCount++;
-    acked(writes).then(() => this.#accepted(), () => {}).finally(() => (this.#pendingCount--, this.#writeIfDue()));
+    acked(writes)
+      .then(
+        () => this.#accepted(),
+        () => {},
+      )
+      .finally(() => (this.#pendingCount--, this.#writeIfDue()));
   };
 
   // Yjs cannot take an update back, so later edits depend on the discarded ones, too.
   #repeatDiscarded() {
     const listed = new Set(this.#rejected().map(({ key }) => key));
-    const discarded = [...this.#unconfirmed].filter(([key, { isRefused }]) => isRefused && !listed.has(key));
+    const discarded = [...this.#unconfirmed].filter(
+      ([key, { isRefused }]) => isRefused && !listed.has(key),
+    );
     return this.#putEdits(discarded.map(([key, { bytes }]) => [key, bytes]));
   }
 
@@ -224,7 +258,9 @@ export class ShoalProvider {
       // This tab may never see the write listed, if another one discards it.
       write.acked.catch(({ code }) => {
         const [key] = parts[at];
-        code === 'replaced' ? this.#unconfirmed.delete(key) : Object.assign(this.#unconfirmed.get(key) ?? {}, { isRefused: true });
+        code === 'replaced'
+          ? this.#unconfirmed.delete(key)
+          : Object.assign(this.#unconfirmed.get(key) ?? {}, { isRefused: true });
       });
     }
     return writes;
@@ -233,7 +269,11 @@ export class ShoalProvider {
   // Returns the next key of the run and its value, or the first of a new run.
   #extendRun(update) {
     const last = this.#unconfirmed.get(this.#run);
-    const fits = last && !last.isRefused && last.bytes.length + update.length <= SMALL_BYTES_MAX && this.#collection.register(this.#run).value;
+    const fits =
+      last &&
+      !last.isRefused &&
+      last.bytes.length + update.length <= SMALL_BYTES_MAX &&
+      this.#collection.register(this.#run).value;
     this.#run = fits ? stepped(this.#run, 1) : `${this.#prefix}${newId('u')}_0.0.1`;
     return [this.#run, fits ? Y.mergeUpdates([last.bytes, update]) : update];
   }
@@ -243,12 +283,19 @@ export class ShoalProvider {
     const id = newId(kind);
     const length = Math.ceil(update.length / PART_BYTES_MAX);
     const part = (index) => update.subarray(index * PART_BYTES_MAX, (index + 1) * PART_BYTES_MAX);
-    return Array.from({ length }, (_, index) => [`${this.#prefix}${id}.${index}.${length}`, part(index)]);
+    return Array.from({ length }, (_, index) => [
+      `${this.#prefix}${id}.${index}.${length}`,
+      part(index),
+    ]);
   }
 
   #put(parts) {
     const { client, path } = this.#collection;
-    return parts.map(([key, bytes]) => (RUN.test(key) ? client.defer(path, key, bytes, stepped(key, -1)) : this.#collection.register(key).put(bytes)));
+    return parts.map(([key, bytes]) =>
+      RUN.test(key)
+        ? client.defer(path, key, bytes, stepped(key, -1))
+        : this.#collection.register(key).put(bytes),
+    );
   }
 
   // Does what needs the right to write, which an acknowledged edit has just shown.
@@ -272,7 +319,11 @@ export class ShoalProvider {
         this.#collection.client.outbox.discard(id);
       } else if (this.#unconfirmed.has(key)) {
         this.#unconfirmed.get(key).isRefused = true;
-      } else if (missing && !this.#retried.has(key) && structsOf(write).some(({ id }) => id.clock <= missing.get(id.client))) {
+      } else if (
+        missing &&
+        !this.#retried.has(key) &&
+        structsOf(write).some(({ id }) => id.clock <= missing.get(id.client))
+      ) {
         this.#retried.add(key);
         this.#retry(write);
       }
@@ -286,15 +337,21 @@ export class ShoalProvider {
 
   async #compact() {
     while (!this.#replaced && !this.#isDestroyed && this.#updates.size >= this.#threshold) {
-      const isStored = ({ bytes, parts }) => bytes && [...parts.values()].every(({ pending }) => !pending);
-      const updates = [...this.#updates.values()].filter(isStored).sort((a, b) => a.bytes.length - b.bytes.length);
+      const isStored = ({ bytes, parts }) =>
+        bytes && [...parts.values()].every(({ pending }) => !pending);
+      const updates = [...this.#updates.values()]
+        .filter(isStored)
+        .sort((a, b) => a.bytes.length - b.bytes.length);
       if (updates.length < this.#threshold) return;
       let total = updates.reduce((sum, { bytes }) => sum + bytes.length, 0);
-      while (updates.at(-1).bytes.length > Math.max(SMALL_BYTES_MAX, total / 2)) total -= updates.pop().bytes.length;
+      while (updates.at(-1).bytes.length > Math.max(SMALL_BYTES_MAX, total / 2))
+        total -= updates.pop().bytes.length;
 
       this.#replaced = new Set(updates.flatMap(({ parts }) => [...parts.keys()]));
       // The state of a document has no deleted content, and includes the updates whose dependencies are missing.
-      await acked(this.#put(this.#split('s', Y.encodeStateAsUpdate(documentOf(updates, this.doc)))));
+      await acked(
+        this.#put(this.#split('s', Y.encodeStateAsUpdate(documentOf(updates, this.doc)))),
+      );
       await acked([...this.#replaced].map((key) => this.#collection.delete(key)));
       this.#replaced = undefined;
       this.#threshold = threshold();
@@ -308,12 +365,19 @@ export async function clearDocument(collection, name) {
   let cursor;
   do {
     const page = await collection.find({ prefix, cursor, limit: 1000 });
-    await Promise.all(page.rows.filter(({ key }) => KEY.test(key.slice(prefix.length))).map(({ key }) => collection.delete(key)));
+    await Promise.all(
+      page.rows
+        .filter(({ key }) => KEY.test(key.slice(prefix.length)))
+        .map(({ key }) => collection.delete(key)),
+    );
     cursor = page.cursor;
   } while (cursor);
 }
 
-export const rejectedText = (write) => structsOf(write).map(({ content }) => content?.str ?? '').join('');
+export const rejectedText = (write) =>
+  structsOf(write)
+    .map(({ content }) => content?.str ?? '')
+    .join('');
 
 // Returns the insertions of a rejected write, if it is a whole edit.
 function structsOf({ key, value }) {
@@ -332,11 +396,17 @@ function documentOf(updates, { gc, gcFilter }) {
 
 function joined(parts) {
   const whole = new Uint8Array(parts.reduce((sum, { bytes }) => sum + bytes.length, 0));
-  parts.sort((a, b) => a.index - b.index).reduce((at, { bytes }) => (whole.set(bytes, at), at + bytes.length), 0);
+  parts
+    .sort((a, b) => a.index - b.index)
+    .reduce((at, { bytes }) => (whole.set(bytes, at), at + bytes.length), 0);
   return whole;
 }
 
-const newId = (kind) => kind + [Date.now(), ...crypto.getRandomValues(new Uint32Array(2))].map((number) => number.toString(36)).join('');
+const newId = (kind) =>
+  kind +
+  [Date.now(), ...crypto.getRandomValues(new Uint32Array(2))]
+    .map((number) => number.toString(36))
+    .join('');
 const stepped = (key, by) => key.replace(RUN, (_, number) => `_${Number(number) + by}.0.1`);
 const acked = (writes) => Promise.all(writes.map((write) => write.acked));
 const threshold = () => COMPACTION_COUNT_MIN * (1 + Math.random());

@@ -8,20 +8,27 @@ import { add } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
 import { sandbox } from 'shoal-client/testing';
 
-const { replicas: [ada, ben], close } = await sandbox();
+const {
+  replicas: [ada, ben],
+  close,
+} = await sandbox();
 after(close);
-const [here, there] = await Promise.all([ada, ben].map(async (shoal) => shoal.collection('app/api').loaded()));
+const [here, there] = await Promise.all(
+  [ada, ben].map(async (shoal) => shoal.collection('app/api').loaded()),
+);
 
 // Waits until a handle shows the expected value.
 async function shows(handle, expected) {
   const same = () => assert.deepStrictEqual(handle.value, expected);
-  await handle.until(() => {
-    try {
-      return same() ?? true;
-    } catch {
-      return false;
-    }
-  }, AbortSignal.timeout(10_000)).catch(same);
+  await handle
+    .until(() => {
+      try {
+        return same() ?? true;
+      } catch {
+        return false;
+      }
+    }, AbortSignal.timeout(10_000))
+    .catch(same);
 }
 
 test('a removal reaches the other replica, for content of every type', async () => {
@@ -59,7 +66,11 @@ test('bytes and large numbers arrive unchanged', async () => {
   await shows(there.register('bytes'), bytes);
   await shows(there.set('all'), new Set([-1, 2n ** 62n, bytes]));
   await shows(there.counter('large'), 2n ** 60n);
-  for (const wrong of [() => here.counter('large').add(0.5), () => here.register('bytes').put(undefined), () => here.flag('')]) {
+  for (const wrong of [
+    () => here.counter('large').add(0.5),
+    () => here.register('bytes').put(undefined),
+    () => here.flag(''),
+  ]) {
     assert.throws(wrong, { code: 'bad_request' });
   }
 });
@@ -72,7 +83,10 @@ test('a live query has the range, the order and the number of rows that were ask
   assert.deepEqual(keys({ prefix: 'item/', to: 'item/3', reverse: true }), ['item/2', 'item/1']);
   assert.deepEqual(keys({ prefix: 'item/', limit: 2 }), ['item/1', 'item/2']);
   assert.deepEqual(keys({ prefix: 'item/', limit: 1, reverse: true }), ['item/3']);
-  assert.deepEqual(keys({ prefix: 'item/', cursor: here.live({ prefix: 'item/', limit: 2 }).value.cursor }), ['item/3']);
+  assert.deepEqual(
+    keys({ prefix: 'item/', cursor: here.live({ prefix: 'item/', limit: 2 }).value.cursor }),
+    ['item/3'],
+  );
   const live = here.live({ prefix: 'item/', limit: 1 });
   const before = live.getSnapshot();
   assert.equal(live.getSnapshot(), before);
@@ -90,7 +104,10 @@ test('rows that did not change stay the same objects, so that pages do not draw 
   const [a, b] = live.value;
   const rows = other.value;
   await here.map('same/b').counter('votes').add(1).acked;
-  assert.deepEqual([live.value[0] === a, live.value[1] === b, other.value === rows], [true, false, true]);
+  assert.deepEqual(
+    [live.value[0] === a, live.value[1] === b, other.value === rows],
+    [true, false, true],
+  );
 });
 
 test('a refused write whose promises are not used ends in the outbox, not in an unhandled rejection', async () => {
@@ -101,7 +118,10 @@ test('a refused write whose promises are not used ends in the outbox, not in an 
   ada.collection('app/unseen', { keep: false }).set('key').add('x');
   await ada.online();
   await ada.until(() => ada.outbox.rejected.length > 0);
-  assert.deepEqual(ada.outbox.rejected.map(({ code, value }) => [code, value]), [['wrong_type', 'x']]);
+  assert.deepEqual(
+    ada.outbox.rejected.map(({ code, value }) => [code, value]),
+    [['wrong_type', 'x']],
+  );
 });
 
 test('a page that a server renders shows the values known to the server', async () => {
@@ -145,9 +165,15 @@ test('a collection is cached without a connection, and live again when it has ca
   }
 });
 
-for (const [count, bytes] of [[10_000, 1], [64, 1 << 19]]) {
+for (const [count, bytes] of [
+  [10_000, 1],
+  [64, 1 << 19],
+]) {
   test(`${count} writes of ${bytes} bytes fill the space for unknown keyspaces`, async (t) => {
-    const { replicas: [db], close } = await sandbox({ replicas: 1 });
+    const {
+      replicas: [db],
+      close,
+    } = await sandbox({ replicas: 1 });
     t.after(close);
     await db.offline();
     const put = (key) => db.collection('new/list').register(`${key}`).put(new Uint8Array(bytes));
@@ -162,7 +188,10 @@ test('mistakes with additions and invitations name the call', async () => {
   const prices = await ada.documents('docs/prices').loaded();
   await prices.insert({ id: 'tea', price: 2.5 }).acked;
   assert.throws(() => add(1.5), /`add` takes exact whole numbers/);
-  await assert.rejects(prices.update('tea', { price: add(1) }).acked, /field `price` is not a signed 64-bit integer/);
+  await assert.rejects(
+    prices.update('tea', { price: add(1) }).acked,
+    /field `price` is not a signed 64-bit integer/,
+  );
   await assert.rejects(ada.groups.accept('https://example.com/#a.b'), /takes the `code`/);
 });
 
@@ -171,9 +200,19 @@ test('repeated refusals print one warning for reads and one for writes', async (
   const { mock } = t.mock.method(console, 'warn', () => {});
   // The sandbox forbids nothing.
   for (const id of [1, 2]) {
-    const write = { id, keyspace: 'docs', collection: 'refused', key: 'k', what: 'delete', path: [] };
+    const write = {
+      id,
+      keyspace: 'docs',
+      collection: 'refused',
+      key: 'k',
+      what: 'delete',
+      path: [],
+    };
     items.source.subscription('forbidden', 'no');
     ada.outbox.show(null, [[id, { write, failure: { code: 'forbidden', message: 'no' } }]]);
   }
-  assert.deepEqual(mock.calls.map((call) => call.arguments[0]), ['Shoal cannot read docs/refused: no', 'Shoal cannot write to docs/refused: no']);
+  assert.deepEqual(
+    mock.calls.map((call) => call.arguments[0]),
+    ['Shoal cannot read docs/refused: no', 'Shoal cannot write to docs/refused: no'],
+  );
 });

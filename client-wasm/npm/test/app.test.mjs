@@ -2,7 +2,15 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import {
+  cpSync,
+  existsSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
@@ -22,9 +30,21 @@ before(() => {
   symlinkSync(join(package_, 'node_modules'), join(place, 'node_modules'));
   cpSync(join(import.meta.dirname, 'app'), root, { recursive: true });
   cpSync(join(package_, 'node_modules/ws'), join(root, 'node_modules/ws'), { recursive: true });
-  writeFileSync(join(root, 'package.json'), JSON.stringify({ type: 'module', dependencies: { ws: '*' } }));
-  const options = ['--no-audit', '--no-fund', '--no-update-notifier', '--legacy-peer-deps', '--noproxy=127.0.0.1', `--cache=${place}/cache`];
-  execFileSync('npm', ['install', ...options, `${cluster.url(0)}/shoal/shoal-client.tgz`], { cwd: root });
+  writeFileSync(
+    join(root, 'package.json'),
+    JSON.stringify({ type: 'module', dependencies: { ws: '*' } }),
+  );
+  const options = [
+    '--no-audit',
+    '--no-fund',
+    '--no-update-notifier',
+    '--legacy-peer-deps',
+    '--noproxy=127.0.0.1',
+    `--cache=${place}/cache`,
+  ];
+  execFileSync('npm', ['install', ...options, `${cluster.url(0)}/shoal/shoal-client.tgz`], {
+    cwd: root,
+  });
 });
 after(async () => {
   await (await built)?.close();
@@ -34,13 +54,17 @@ after(async () => {
 function production() {
   // The development server has set this for the whole process.
   process.env.NODE_ENV = 'production';
-  return (built ??= build({ root, logLevel: 'error' }).then(() => preview({ root, preview: port, logLevel: 'warn' })));
+  return (built ??= build({ root, logLevel: 'error' }).then(() =>
+    preview({ root, preview: port, logLevel: 'warn' }),
+  ));
 }
 
 async function load(server, context) {
   const page = await context.newPage();
   page.on('pageerror', (error) => console.error('in the page:', error));
-  await page.goto(`http://127.0.0.1:${server.httpServer.address().port}/?nodes=${encodeURIComponent(cluster.url(0))}`);
+  await page.goto(
+    `http://127.0.0.1:${server.httpServer.address().port}/?nodes=${encodeURIComponent(cluster.url(0))}`,
+  );
   await until(page, () => Boolean(document.querySelector('button')), true);
   return page;
 }
@@ -70,7 +94,8 @@ async function visit(server, count) {
 test('the package has all entry points, and the same bytes at every node', async () => {
   const installed = join(root, 'node_modules/shoal-client');
   const { exports } = JSON.parse(readFileSync(join(installed, 'package.json')));
-  for (const path of JSON.stringify(exports).match(/dist\/[^"]+/g)) assert.ok(existsSync(join(installed, path)), path);
+  for (const path of JSON.stringify(exports).match(/dist\/[^"]+/g))
+    assert.ok(existsSync(join(installed, path)), path);
   for (const node of NODES.keys()) {
     const sent = await (await fetch(`${cluster.url(node)}/shoal/shoal-client.tgz`)).arrayBuffer();
     assert.ok(Buffer.from(sent).equals(readFileSync(join(package_, 'dist/shoal-client.tgz'))));
@@ -79,18 +104,32 @@ test('the package has all entry points, and the same bytes at every node', async
 
 test('nodes send the client in each encoding', async () => {
   for (const encoding of ['br', 'gzip', 'identity']) {
-    const response = await fetch(`${cluster.url(0)}/shoal/engine_bg.wasm`, { headers: { 'accept-encoding': encoding } });
+    const response = await fetch(`${cluster.url(0)}/shoal/engine_bg.wasm`, {
+      headers: { 'accept-encoding': encoding },
+    });
     assert.equal(response.headers.get('content-encoding') ?? 'identity', encoding);
     assert.equal(response.headers.get('vary'), 'accept-encoding, origin');
-    assert.ok(Buffer.from(await response.arrayBuffer()).equals(readFileSync(join(package_, 'dist/engine_bg.wasm'))));
+    assert.ok(
+      Buffer.from(await response.arrayBuffer()).equals(
+        readFileSync(join(package_, 'dist/engine_bg.wasm')),
+      ),
+    );
   }
 });
 
 test('a page whose origin is not allowed learns the setting', async () => {
   const page = await context.newPage();
   await page.goto(`http://other.localhost:${cluster.base}/healthz`);
-  await page.evaluate(async (nodes) => void (globalThis.shoal = (await import(`${nodes}/shoal/index.js`)).open({ nodes })), cluster.url(0));
-  await until(page, () => shoal.status.problem, `pages of http://other.localhost:${cluster.base} may not use this node (setting \`web_origins\`)`);
+  await page.evaluate(
+    async (nodes) =>
+      void (globalThis.shoal = (await import(`${nodes}/shoal/index.js`)).open({ nodes })),
+    cluster.url(0),
+  );
+  await until(
+    page,
+    () => shoal.status.problem,
+    `pages of http://other.localhost:${cluster.base} may not use this node (setting \`web_origins\`)`,
+  );
   await page.close();
 });
 
@@ -103,7 +142,10 @@ test('it runs from the development server', async () => {
   await server.listen();
   await visit(server, 1);
   await server.close();
-  assert.ok(existsSync(join(root, 'node_modules/.vite/deps/shoal-client.js')), 'the optimizer has bundled the package');
+  assert.ok(
+    existsSync(join(root, 'node_modules/.vite/deps/shoal-client.js')),
+    'the optimizer has bundled the package',
+  );
 });
 
 test('it runs as it is built for production', async () => {
@@ -120,7 +162,11 @@ test('keystrokes survive a page that ends before IndexedDB has them', async () =
   // This page has no client, and so leaves the stash alone.
   await page.route('**/blank', (route) => route.fulfill({ contentType: 'text/html', body: '' }));
   await page.goto(new URL('/blank', page.url()).href);
-  await until(page, () => Object.keys(localStorage).filter((key) => key.includes('/stash/')).length, 2);
+  await until(
+    page,
+    () => Object.keys(localStorage).filter((key) => key.includes('/stash/')).length,
+    2,
+  );
 
   const next = await editor(context, 'left');
   await until(next, text, 'abc');

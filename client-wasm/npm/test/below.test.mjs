@@ -12,27 +12,43 @@ import { Cluster } from './cluster.mjs';
 import { eventually } from './oidc.mjs';
 
 const directory = mkdtempSync(join(tmpdir(), 'shoal-below-'));
-writeFileSync(join(directory, 'policy.toml'), `
+writeFileSync(
+  join(directory, 'policy.toml'),
+  `
 issuer.main = { url = "https://id.example.com/", audience = "test", create = { site = 10 } }
 group.site.admin = ["read:docs/site:{group}:in"]
-`);
+`,
+);
 const cluster = await Cluster.start('--nodes', '1', '--policy', join(directory, 'policy.toml'));
 const token = await cluster.run(['dev', 'token', 'ada']);
 const db = open({ nodes: cluster.url(), token });
 const ada = new Client(cluster.url(), { token, timeoutMs: 60_000 });
-after(async () => (await db.close(), ada.close(), rmSync(directory, { recursive: true }), cluster.stop()));
+after(
+  async () => (
+    await db.close(),
+    ada.close(),
+    rmSync(directory, { recursive: true }),
+    cluster.stop()
+  ),
+);
 
 const site = `site:${(await ada.createGroup('site')).id}`;
 const root = `${site}:in`;
 const path = `docs/${site}:in`;
 const all = below(db, path);
-const put = (suffix, key, value) => cluster.run(['put', `${path}${suffix}/${key}`, JSON.stringify(value)]);
+const put = (suffix, key, value) =>
+  cluster.run(['put', `${path}${suffix}/${key}`, JSON.stringify(value)]);
 
 // Stores `count` rows in turn in these collections. Each second one is open.
 async function fill(suffixes, count) {
   const record = (_, at) => {
     const values = [{ json: { at, state: at % 2 ? 'done' : 'open' } }];
-    return JSON.stringify({ collection: root + suffixes[at % suffixes.length], key: `${at}`, type: 'register', values });
+    return JSON.stringify({
+      collection: root + suffixes[at % suffixes.length],
+      key: `${at}`,
+      type: 'register',
+      values,
+    });
   };
   writeFileSync(join(directory, 'rows.jsonl'), Array.from({ length: count }, record).join('\n'));
   await cluster.run(['import', 'docs', join(directory, 'rows.jsonl')]);
@@ -49,15 +65,29 @@ await fill(['-', '2', '2:ada', ';'], 200);
 
 test('counts, lists and cursors have the subtree and nothing else', async () => {
   assert.equal(await all.count({ where: { state: 'open' } }), COUNT / 2);
-  assert.deepEqual(await all.collections(), INSIDE.map((suffix) => root + suffix));
+  assert.deepEqual(
+    await all.collections(),
+    INSIDE.map((suffix) => root + suffix),
+  );
   await assert.rejects(all.collections({ level: 'all' }), { code: 'bad_request' });
   const listed = await cluster.run(['ls', path, '--below', '--json']);
-  assert.deepEqual(listed.split('\n').map((line) => JSON.parse(line).keys), INSIDE.map(() => COUNT / INSIDE.length));
-  assert.equal(await cluster.run(['count', `${path}:ada`, '--below']), `${(2 * COUNT) / INSIDE.length}`);
+  assert.deepEqual(
+    listed.split('\n').map((line) => JSON.parse(line).keys),
+    INSIDE.map(() => COUNT / INSIDE.length),
+  );
+  assert.equal(
+    await cluster.run(['count', `${path}:ada`, '--below']),
+    `${(2 * COUNT) / INSIDE.length}`,
+  );
 
   const foreign = Buffer.from(`${root}2`);
-  const cursor = Buffer.from([0x92, 0xc4, foreign.length, ...foreign, 0xc4, 1, 0x35]).toString('base64url');
-  for (const [reverse, suffix] of [[false, ':ada'], [true, '/old']]) {
+  const cursor = Buffer.from([0x92, 0xc4, foreign.length, ...foreign, 0xc4, 1, 0x35]).toString(
+    'base64url',
+  );
+  for (const [reverse, suffix] of [
+    [false, ':ada'],
+    [true, '/old'],
+  ]) {
     const { rows, examined } = await all.find({ cursor, reverse, limit: 1 });
     assert.deepEqual([rows[0].collection, examined], [root + suffix, 1]);
   }
@@ -70,7 +100,10 @@ test('an index gives the newest open rows of all collections, page by page', asy
   await eventually(async () => (await find())?.index);
   const first = await all.find(query);
   const second = await all.find({ ...query, cursor: first.cursor });
-  assert.deepEqual([...first.rows, ...second.rows].map((row) => row.value.at), Array.from({ length: 40 }, (_, at) => COUNT - 2 - 2 * at));
+  assert.deepEqual(
+    [...first.rows, ...second.rows].map((row) => row.value.at),
+    Array.from({ length: 40 }, (_, at) => COUNT - 2 - 2 * at),
+  );
   assert.equal(second.examined, 20);
 });
 
@@ -87,12 +120,19 @@ test('a live query follows writes, and fails beyond the grant', async () => {
   const query = { where: { state: 'urgent' }, order: 'at' };
   const live = all.live(query);
   assert.equal(below(db, path).live({ ...query }), live);
-  assert.deepEqual(await until(live, ({ state }) => state !== 'loading'), { state: 'live', rows: [], error: undefined });
+  assert.deepEqual(await until(live, ({ state }) => state !== 'loading'), {
+    state: 'live',
+    rows: [],
+    error: undefined,
+  });
   await put(':dan', 'leak', { state: 'urgent', at: 1 });
   assert.equal((await until(live, ({ rows, error }) => rows.length || error)).rows[0].key, 'leak');
 
   const wider = below(db, `docs/${site}`);
   await assert.rejects(wider.find(), { code: 'forbidden' });
   await assert.rejects(wider.collections(), { code: 'forbidden' });
-  assert.equal((await until(wider.live(), ({ state }) => state !== 'loading')).error.code, 'forbidden');
+  assert.equal(
+    (await until(wider.live(), ({ state }) => state !== 'loading')).error.code,
+    'forbidden',
+  );
 });

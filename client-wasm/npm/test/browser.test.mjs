@@ -19,7 +19,10 @@ test('two devices that change every type at the same time, offline, become equal
   const [a, b] = await Promise.all([device(), device()]);
   const [first, second] = await Promise.all([tab(a, cluster.url(0)), tab(b, cluster.url(1))]);
   NODES.forEach(pull);
-  for (const [page, name] of [[first, 'a'], [second, 'b']]) {
+  for (const [page, name] of [
+    [first, 'a'],
+    [second, 'b'],
+  ]) {
     await page.evaluate(async (name) => {
       await list.counter('count').add(2);
       await list.set('tags').add(name);
@@ -52,7 +55,11 @@ test('a write over a storage quota is kept and explained, lets a delete pass, an
   await page.evaluate(() => void (globalThis.kept = limited.register('new').put('new')));
   await until(page, () => shoal.status.problem?.includes('app/limited') ?? false, true);
   await page.evaluate(() => limited.register('old').delete().acked);
-  await until(page, () => [limited.register('new').value, shoal.status.pending, shoal.outbox.rejected], ['new', 1, []]);
+  await until(
+    page,
+    () => [limited.register('new').value, shoal.status.pending, shoal.outbox.rejected],
+    ['new', 1, []],
+  );
 
   await cluster.run(['quota', 'remove', 'app/limited']);
   await page.evaluate(() => kept.acked);
@@ -63,7 +70,9 @@ test('a write over a storage quota is kept and explained, lets a delete pass, an
 test('a browser without free space in localStorage still stores writes in its database', async () => {
   const context = await device();
   await context.addInitScript(() => {
-    Storage.prototype.setItem = () => { throw new DOMException('full', 'QuotaExceededError'); };
+    Storage.prototype.setItem = () => {
+      throw new DOMException('full', 'QuotaExceededError');
+    };
   });
   const page = await tab(context, cluster.url(0));
   await page.evaluate(() => list.counter('full').add(1).acked);
@@ -75,26 +84,47 @@ test('a browser without free space in localStorage still stores writes in its da
   NODES.forEach(plug);
   const again = await tab(context, cluster.url(0));
   await again.evaluate(() => shoal.synced());
-  assert.deepEqual(await again.evaluate(() => [list.counter('full').value, shoal.outbox.rejected]), [3, []]);
+  assert.deepEqual(
+    await again.evaluate(() => [list.counter('full').value, shoal.outbox.rejected]),
+    [3, []],
+  );
 });
 
 test('a write that does not fit into the storage fails, and rows that do not fit are stored when there is space', async () => {
   const context = await device();
   const browser = await context.newCDPSession(await context.newPage());
-  const setQuota = (quotaSize) => browser.send('Storage.overrideQuotaForOrigin', { origin: cluster.url(0), quotaSize });
+  const setQuota = (quotaSize) =>
+    browser.send('Storage.overrideQuotaForOrigin', { origin: cluster.url(0), quotaSize });
   // Set the limit before anything is stored, because the browser caches the amount of free space.
   await setQuota(200_000);
   const page = await tab(context, cluster.url(0));
   // Random digits, because browsers compress what they store.
   const large = Array.from({ length: 50_000 }, Math.random).join('').slice(0, 800_000);
-  const put = (value) => page.evaluate((value) => list.register('room').put(value).acked.then(() => 'acked', ({ code }) => code), value);
+  const put = (value) =>
+    page.evaluate(
+      (value) =>
+        list
+          .register('room')
+          .put(value)
+          .acked.then(
+            () => 'acked',
+            ({ code }) => code,
+          ),
+      value,
+    );
   assert.equal(await put(large), 'storage');
   await until(page, () => list.register('room').value === null, true);
   assert.equal(await put('small'), 'acked');
 
-  await cluster.run(['import', 'app'], JSON.stringify({ collection: 'room', key: 'large', value: { json: JSON.stringify(large) } }));
+  await cluster.run(
+    ['import', 'app'],
+    JSON.stringify({ collection: 'room', key: 'large', value: { json: JSON.stringify(large) } }),
+  );
   await page.evaluate(() => void shoal.collection('app/room').loaded());
-  await until(page, () => [shoal.status.storage, /Quota/.test(shoal.status.problem)], ['failing', true]);
+  await until(page, () => [shoal.status.storage, /Quota/.test(shoal.status.problem)], [
+    'failing',
+    true,
+  ]);
   assert.equal(await put('small'), 'storage');
   await setQuota();
   await until(page, () => [shoal.status.storage, shoal.status.problem], ['ok', null]);
@@ -105,8 +135,14 @@ test('a page whose storage was deleted closes with a reason, and a new tab start
   const page = await tab(context, cluster.url(0));
   await page.evaluate(() => list.counter('deleted').add(1).acked);
   const browser = await context.newCDPSession(page);
-  await browser.send('Storage.clearDataForOrigin', { origin: cluster.url(0), storageTypes: 'indexeddb,local_storage' });
-  await until(page, () => [shoal.status.state, /deleted/.test(shoal.status.problem)], ['closed', true]);
+  await browser.send('Storage.clearDataForOrigin', {
+    origin: cluster.url(0),
+    storageTypes: 'indexeddb,local_storage',
+  });
+  await until(page, () => [shoal.status.state, /deleted/.test(shoal.status.problem)], [
+    'closed',
+    true,
+  ]);
   const again = await tab(context, cluster.url(0));
   await again.evaluate(() => list.counter('deleted').add(1).acked);
   await until(again, () => list.counter('deleted').value, 2);
@@ -117,9 +153,15 @@ test('everything that a tab waits for ends when it is cancelled or the client cl
   NODES.forEach(pull);
   await until(page, () => shoal.status.state === 'online', false);
   const ends = await page.evaluate(async () => {
-    const calledOff = await shoal.collection('other/list').loaded({ signal: AbortSignal.timeout(10) }).catch(({ name }) => name);
+    const calledOff = await shoal
+      .collection('other/list')
+      .loaded({ signal: AbortSignal.timeout(10) })
+      .catch(({ name }) => name);
     const waits = [
-      shoal.collection('other/list').flag('on').get(), shoal.synced(), shoal.collection('app/new').loaded(), list.counter('late').add(1).acked,
+      shoal.collection('other/list').flag('on').get(),
+      shoal.synced(),
+      shoal.collection('app/new').loaded(),
+      list.counter('late').add(1).acked,
       list.counter('late').until(() => false),
     ];
     const loops = [list.counter('late'), list.live(), shoal].map(async (source) => {
@@ -127,8 +169,17 @@ test('everything that a tab waits for ends when it is cancelled or the client cl
       return 'over';
     });
     shoal.close();
-    const late = [shoal.collection('other/list').flag('on').get(), list.counter('late').add(1), shoal.collection('app/newer').loaded()];
-    const codes = [...waits, ...late].map((wait) => wait.then(() => 'done', ({ code }) => code));
+    const late = [
+      shoal.collection('other/list').flag('on').get(),
+      list.counter('late').add(1),
+      shoal.collection('app/newer').loaded(),
+    ];
+    const codes = [...waits, ...late].map((wait) =>
+      wait.then(
+        () => 'done',
+        ({ code }) => code,
+      ),
+    );
     return [calledOff, ...(await Promise.all([...codes, ...loops]))];
   });
   NODES.forEach(plug);
@@ -155,9 +206,15 @@ test('a page without https stores nothing, explains how to change that, and lose
   const url = cluster.url(0).replace('127.0.0.1', '192.0.2.1');
   const tabs = [await tab(context, url), await tab(context, url)];
   for (const page of tabs) {
-    const [isSecure, { degraded, transport }] = await page.evaluate(() => [isSecureContext, shoal.status]);
+    const [isSecure, { degraded, transport }] = await page.evaluate(() => [
+      isSecureContext,
+      shoal.status,
+    ]);
     const why = 'nothing is kept when the page closes: open the page by https or as localhost';
-    assert.deepEqual({ isSecure, degraded, transport }, { isSecure: false, degraded: why, transport: 'websocket' });
+    assert.deepEqual(
+      { isSecure, degraded, transport },
+      { isSecure: false, degraded: why, transport: 'websocket' },
+    );
   }
   await Promise.all(tabs.map((page) => page.evaluate(() => list.counter('apart').add(1).acked)));
   assert.equal(await cluster.run(['counter', 'get', 'app/list/apart']), '2');
@@ -169,9 +226,16 @@ test('a refused write stays in the outbox until it is discarded', async () => {
   await page.evaluate(() => shoal.collection('app/other', { keep: false }).counter('type').add(1));
   NODES.forEach(plug);
   await page.evaluate(() => shoal.synced());
-  const code = await page.evaluate(() => shoal.collection('app/other', { keep: false }).set('type').add('x').acked.catch(({ code }) => code));
+  const code = await page.evaluate(() =>
+    shoal
+      .collection('app/other', { keep: false })
+      .set('type')
+      .add('x')
+      .acked.catch(({ code }) => code),
+  );
   assert.equal(code, 'wrong_type');
-  const rejected = () => shoal.outbox.rejected.map(({ code, path, operation, value }) => [code, path, operation, value]);
+  const rejected = () =>
+    shoal.outbox.rejected.map(({ code, path, operation, value }) => [code, path, operation, value]);
   await until(page, rejected, [['wrong_type', 'app/other', 'setAdd', 'x']]);
   await page.evaluate(() => shoal.outbox.discard(shoal.outbox.rejected[0].id));
   await until(page, () => shoal.outbox.rejected.length, 0);
@@ -182,7 +246,9 @@ test('after a keyspace was dropped, pages use the next one of its name, and writ
   await make();
   const hold = async (context) => {
     const page = await tab(context, cluster.url(0));
-    await page.evaluate(async () => (globalThis.stock = await shoal.collection('shop/stock').loaded()));
+    await page.evaluate(
+      async () => (globalThis.stock = await shoal.collection('shop/stock').loaded()),
+    );
     return page;
   };
   const away = await device();
@@ -203,10 +269,17 @@ test('after a keyspace was dropped, pages use the next one of its name, and writ
   const again = await device(away.directory);
   for (const page of [open, await hold(again)]) {
     await until(page, () => stock.live().value.map(({ key, value }) => [key, value]), [['new', 2]]);
-    assert.equal(await page.evaluate(() => shoal.collection('shop/other', { keep: false }).counter('x').get()), 0);
+    assert.equal(
+      await page.evaluate(() => shoal.collection('shop/other', { keep: false }).counter('x').get()),
+      0,
+    );
   }
   const [page] = again.pages().slice(-1);
-  await until(page, () => shoal.outbox.rejected.map(({ code, path, value }) => [code, path, value]), [['keyspace_gone', 'shop/stock', 5]]);
+  await until(
+    page,
+    () => shoal.outbox.rejected.map(({ code, path, value }) => [code, path, value]),
+    [['keyspace_gone', 'shop/stock', 5]],
+  );
   await page.evaluate(() => stock.counter('new').add(1).acked);
   await until(open, () => stock.counter('new').value, 3);
 });
@@ -229,10 +302,20 @@ test('a page opened without any node shows its stored data, accepts writes, and 
     counted: list.counter('offline').value,
     absent: list.register('never').value,
     elsewhere: shoal.collection('app/other', { keep: false }).register('never').value === undefined,
-    fetched: await shoal.collection('app/other', { keep: false }).register('never').get().catch(({ code }) => code),
+    fetched: await shoal
+      .collection('app/other', { keep: false })
+      .register('never')
+      .get()
+      .catch(({ code }) => code),
   }));
   const kept = { deep: [1, 'x', null] };
-  assert.deepEqual(seen, { kept, counted: 3, absent: null, elsewhere: true, fetched: 'not_available_offline' });
+  assert.deepEqual(seen, {
+    kept,
+    counted: 3,
+    absent: null,
+    elsewhere: true,
+    fetched: 'not_available_offline',
+  });
   NODES.forEach(plug);
   await offline.evaluate(() => shoal.synced());
   assert.equal(await cluster.run(['counter', 'get', 'app/list/offline']), '3');
@@ -248,18 +331,26 @@ test('on a first start without any node, writes are stored and show in all tabs,
   const start = async (updates = false) => {
     const page = await context.newPage();
     await page.goto(`${own.url}/shoal/demo/blank.html`);
-    await page.evaluate(async ([nodes, updates]) => {
-      const { open, add } = await import('/shoal/index.js');
-      Object.assign(globalThis, { add, shoal: open({ nodes }) });
-      globalThis.notes = shoal.documents('docs/first');
-      // Before this tab has heard of the insert.
-      if (updates) await notes.update('a', { n: add(1) });
-      await shoal.collection('app/first').counter('starts').add(1);
-    }, [cluster.url(0), updates]);
+    await page.evaluate(
+      async ([nodes, updates]) => {
+        const { open, add } = await import('/shoal/index.js');
+        Object.assign(globalThis, { add, shoal: open({ nodes }) });
+        globalThis.notes = shoal.documents('docs/first');
+        // Before this tab has heard of the insert.
+        if (updates) await notes.update('a', { n: add(1) });
+        await shoal.collection('app/first').counter('starts').add(1);
+      },
+      [cluster.url(0), updates],
+    );
     return page;
   };
   const first = await start();
-  await first.evaluate(() => Promise.all([notes.insert({ id: 'a', n: 1 }), shoal.documents('later/first').insert({ id: 'b', text: 'kept' })]));
+  await first.evaluate(() =>
+    Promise.all([
+      notes.insert({ id: 'a', n: 1 }),
+      shoal.documents('later/first').insert({ id: 'b', text: 'kept' }),
+    ]),
+  );
   await first.close();
   const tabs = [await start(), await start(true)];
   const seen = () => [notes.state, notes.live().value, shoal.status.pending, shoal.status.auth];
@@ -271,10 +362,16 @@ test('on a first start without any node, writes are stored and show in all tabs,
 
   await cluster.run(['keyspace', 'create', 'later', '--conflict', 'lww']);
   const last = await start();
-  await until(last, () => shoal.outbox.rejected.map(({ code, value }) => [code, value]), [['unknown_keyspace', { text: 'kept' }]]);
+  await until(last, () => shoal.outbox.rejected.map(({ code, value }) => [code, value]), [
+    ['unknown_keyspace', { text: 'kept' }],
+  ]);
   await until(last, () => shoal.documents('later/first').state, 'live');
   await last.evaluate(() => shoal.outbox.retry(shoal.outbox.rejected[0].id).acked);
-  await until(last, () => [shoal.documents('later/first').live('b').value?.text, shoal.outbox.rejected], ['kept', []]);
+  await until(
+    last,
+    () => [shoal.documents('later/first').live('b').value?.text, shoal.outbox.rejected],
+    ['kept', []],
+  );
   await until(last, () => shoal.collection('app/first').counter('starts').value, 14);
   await context.close();
 });
@@ -300,7 +397,8 @@ test('the status shows whether the browser has promised to keep the data', async
     const responses = [false, true];
     navigator.storage.persist = async () => responses.shift();
     const told = [shoal.status.persisted];
-    for (let time = 0; time < 2; time += 1) told.push(await shoal.persist(), shoal.status.persisted);
+    for (let time = 0; time < 2; time += 1)
+      told.push(await shoal.persist(), shoal.status.persisted);
     return told;
   });
   assert.deepEqual(told, [false, false, false, true, true]);
@@ -342,7 +440,9 @@ test('a large collection is loaded once, and later only its changes', async () =
     const page = await tab(context, cluster.url(0), { transport: 'websocket' });
     await page.evaluate(async () => {
       globalThis.progress = [];
-      globalThis.large = await shoal.collection('app/large').loaded({ onProgress: (keys) => progress.push(keys) });
+      globalThis.large = await shoal
+        .collection('app/large')
+        .loaded({ onProgress: (keys) => progress.push(keys) });
     });
     return page;
   };
@@ -350,7 +450,10 @@ test('a large collection is loaded once, and later only its changes', async () =
   const [count, first] = await page.evaluate(async () => [await large.count(), received]);
   assert.equal(count, 10_000);
   const steps = await page.evaluate(() => progress);
-  assert.ok(steps.length > 5 && steps.every((keys, at) => at === 0 || keys >= steps[at - 1]), `${steps}`);
+  assert.ok(
+    steps.length > 5 && steps.every((keys, at) => at === 0 || keys >= steps[at - 1]),
+    `${steps}`,
+  );
   assert.equal(steps.at(-1), 10_000);
   // Records are stored in order. So when this write is durable, all earlier rows are stored, too.
   await page.evaluate(() => list.counter('large').add(1));
@@ -363,7 +466,12 @@ test('a large collection is loaded once, and later only its changes', async () =
   console.log(`10,000 rows: ${first} bytes at first, ${later} after one change`);
   assert.ok(later < first / 20, `${later} bytes after one change, ${first} at first`);
   // Another tab gets the pages from this one, in slices.
-  assert.deepEqual(await (await hold()).evaluate(async () => [await large.count(), large.register('row-00007').value]), [10_000, 'other']);
+  assert.deepEqual(
+    await (
+      await hold()
+    ).evaluate(async () => [await large.count(), large.register('row-00007').value]),
+    [10_000, 'other'],
+  );
 });
 
 test('a newer store is refused untouched', () => refusesStore('newer', 99));
@@ -371,13 +479,20 @@ test('an older store is refused untouched', () => refusesStore('older', 3));
 
 // Returns everything in the page's database, as text. Runs in the page.
 async function storedBytes() {
-  const result = (request) => new Promise((done) => (request.onsuccess = () => done(request.result)));
+  const result = (request) =>
+    new Promise((done) => (request.onsuccess = () => done(request.result)));
   const [{ name, version }] = await indexedDB.databases();
   const database = await result(indexedDB.open(name));
-  const stores = [...database.objectStoreNames].map((table) => database.transaction(table).objectStore(table));
-  const all = await Promise.all(stores.flatMap((store) => [store.getAllKeys(), store.getAll()]).map(result));
+  const stores = [...database.objectStoreNames].map((table) =>
+    database.transaction(table).objectStore(table),
+  );
+  const all = await Promise.all(
+    stores.flatMap((store) => [store.getAllKeys(), store.getAll()]).map(result),
+  );
   database.close();
-  return JSON.stringify([version, all, localStorage.getItem(name)], (_, one) => (one instanceof ArrayBuffer ? new Uint8Array(one) : one));
+  return JSON.stringify([version, all, localStorage.getItem(name)], (_, one) =>
+    one instanceof ArrayBuffer ? new Uint8Array(one) : one,
+  );
 }
 
 async function refusesStore(age, format) {
@@ -389,7 +504,9 @@ async function refusesStore(age, format) {
     await list.counter('unsent').add(1);
     shoal.close();
     const [{ name }] = await indexedDB.databases();
-    const database = await new Promise((done) => (indexedDB.open(name).onsuccess = ({ target }) => done(target.result)));
+    const database = await new Promise(
+      (done) => (indexedDB.open(name).onsuccess = ({ target }) => done(target.result)),
+    );
     // The record with the version of the format is the only one with a single byte.
     const meta = database.transaction('meta', 'readwrite').objectStore('meta');
     await new Promise((done) => {
@@ -408,7 +525,11 @@ async function refusesStore(age, format) {
   const seen = await other.evaluate(async () => {
     const { open } = await import('/shoal/index.js');
     const shoal = open();
-    const codes = await Promise.all([shoal.collection('app/list').loaded(), shoal.logout()].map((one) => one.catch(({ code }) => code)));
+    const codes = await Promise.all(
+      [shoal.collection('app/list').loaded(), shoal.logout()].map((one) =>
+        one.catch(({ code }) => code),
+      ),
+    );
     return { ...shoal.status, codes };
   });
   // The writes that wait in the store must not be lost.
@@ -435,18 +556,25 @@ test('a value disappears when it expires, without a message from a node', async 
     await login.put(1234).acked;
   });
   NODES.forEach(pull);
-  await until(page, () => [codes.register('login').value, codes.live().value.length, seen.at(-1)], [null, 0, null]);
+  await until(page, () => [codes.register('login').value, codes.live().value.length, seen.at(-1)], [
+    null,
+    0,
+    null,
+  ]);
   NODES.forEach(plug);
 });
 
 test('a resolved value keeps its expiry', async () => {
-  const stored = async () => JSON.parse(await cluster.run(['get', 'app/list/visits', '--json'])).values;
+  const stored = async () =>
+    JSON.parse(await cluster.run(['get', 'app/list/visits', '--json'])).values;
   await cluster.run(['put', 'app/list/visits', '1', '--expires-in', '86400']);
   const [{ expires_at }] = await stored();
   const page = await tab(await device(), cluster.url(0));
   await until(page, () => list.register('visits').expiresAt, expires_at);
   // The second write is based on the preview of the first.
-  await page.evaluate(() => Promise.all([1, 2].map((by) => list.register('visits').resolve(([count]) => count + by).acked)));
+  await page.evaluate(() =>
+    Promise.all([1, 2].map((by) => list.register('visits').resolve(([count]) => count + by).acked)),
+  );
   assert.deepEqual(await stored(), [{ json: 4, expires_at }]);
   await cluster.run(['del', 'app/list/visits']);
 });
@@ -464,7 +592,10 @@ test('an expiring keyspace takes puts and deletes that were made offline, and re
   const refusal = await page.evaluate(async () => {
     globalThis.writes = [visits.register('old').delete(), visits.register('new').put(2)];
     await Promise.all(writes);
-    return visits.counter('hits').add(1).then(null, (error) => error.message);
+    return visits
+      .counter('hits')
+      .add(1)
+      .then(null, (error) => error.message);
   });
   assert.match(refusal, /only register values/);
   await until(page, () => visits.live().value.length, 1);

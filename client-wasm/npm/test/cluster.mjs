@@ -13,7 +13,8 @@ import { chromium } from 'playwright-core';
 const ROOT = resolve(import.meta.dirname, '../../..');
 export const PROGRAM = process.env.SHOAL_PROGRAM ?? join(ROOT, 'target/debug/shoal');
 const FILES = join(ROOT, 'client-wasm/npm/dist');
-const CHROMIUM = process.env.CHROMIUM ?? ['/usr/bin/chromium', '/usr/bin/google-chrome'].find(existsSync);
+const CHROMIUM =
+  process.env.CHROMIUM ?? ['/usr/bin/chromium', '/usr/bin/google-chrome'].find(existsSync);
 // Only ends a wait that would otherwise hang. Playwright's own 30 s can pass on a busy machine.
 const HANG_MS = 300_000;
 
@@ -36,7 +37,10 @@ export class Cluster {
   static async launch(base, more) {
     const directory = mkdtempSync(join(tmpdir(), 'shoal-browser-'));
     const options = ['--port-base', String(base), '--restart-after', '1', ...more];
-    const process = spawn(PROGRAM, ['dev', ...options], { cwd: directory, stdio: ['ignore', 'pipe', 'pipe'] });
+    const process = spawn(PROGRAM, ['dev', ...options], {
+      cwd: directory,
+      stdio: ['ignore', 'pipe', 'pipe'],
+    });
     const cluster = Object.assign(new Cluster(), { directory, base, process, pids: [] });
     createInterface(process.stderr).on('line', (line) => {
       const again = line.match(/^n(\d) is started again, pid (\d+)/);
@@ -74,12 +78,17 @@ export class Cluster {
   // Runs a command against this cluster with `input` as its standard input, and returns its output.
   run(args, input = '') {
     return new Promise((done, failed) => {
-      const child = spawn(PROGRAM, args, { cwd: this.directory, stdio: ['pipe', 'pipe', 'inherit'] });
+      const child = spawn(PROGRAM, args, {
+        cwd: this.directory,
+        stdio: ['pipe', 'pipe', 'inherit'],
+      });
       // A command that does not read its input may have ended already.
       child.stdin.on('error', () => {}).end(input);
       let out = '';
       child.stdout.on('data', (piece) => (out += piece));
-      child.on('close', (code) => (code === 0 ? done(out.trim()) : failed(new Error(`shoal ${args.join(' ')}: ${code}`))));
+      child.on('close', (code) =>
+        code === 0 ? done(out.trim()) : failed(new Error(`shoal ${args.join(' ')}: ${code}`)),
+      );
     });
   }
 
@@ -116,8 +125,17 @@ export async function open(...options) {
 }
 
 // Starts a browser. Its profile stays when the browser is closed.
-export async function browser(directory = mkdtempSync(join(tmpdir(), 'shoal-profile-')), more = []) {
-  const flags = ['--no-sandbox', '--disable-gpu', '--no-first-run', '--disable-background-networking', '--disable-sync'];
+export async function browser(
+  directory = mkdtempSync(join(tmpdir(), 'shoal-profile-')),
+  more = [],
+) {
+  const flags = [
+    '--no-sandbox',
+    '--disable-gpu',
+    '--no-first-run',
+    '--disable-background-networking',
+    '--disable-sync',
+  ];
   const args = [...flags, '--disable-component-update', ...more];
   const context = await launch(directory, args);
   context.setDefaultTimeout(HANG_MS);
@@ -144,7 +162,9 @@ export async function site() {
     const path = url.split('?')[0].replace('/shoal/', '');
     try {
       const bytes = readFileSync(join(FILES, path));
-      response.writeHead(200, { 'content-type': types[path.split('.').pop()] ?? 'text/plain' }).end(bytes);
+      response
+        .writeHead(200, { 'content-type': types[path.split('.').pop()] ?? 'text/plain' })
+        .end(bytes);
     } catch {
       response.writeHead(404).end();
     }
@@ -194,6 +214,7 @@ async function freePorts() {
         server.on('error', () => done(false));
         server.listen(port, '127.0.0.1', () => server.close(() => done(true)));
       });
-    if ((await Promise.all([base - 1, base, base + 1, base + 2].map(isFree))).every(Boolean)) return base;
+    if ((await Promise.all([base - 1, base, base + 1, base + 2].map(isFree))).every(Boolean))
+      return base;
   }
 }

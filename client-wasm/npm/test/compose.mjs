@@ -21,7 +21,9 @@ async function tab(url, options) {
 try {
   // Pages of different origins share no store, so they see each other's writes only through the cluster. Each page
   // begins with the next node, because it must work when its own node is away.
-  const tabs = await Promise.all(urls.map((url, at) => tab(url, { token, nodes: urls[(at + 1) % urls.length] })));
+  const tabs = await Promise.all(
+    urls.map((url, at) => tab(url, { token, nodes: urls[(at + 1) % urls.length] })),
+  );
   for (const page of tabs) await page.evaluate(() => list.counter('visits').add(1).acked);
   tabs.push(await tab(urls[0], { token, nodes: SHOAL_URL, name: 'by-url' }));
   for (const page of tabs) await until(page, () => list.counter('visits').value, urls.length);
@@ -29,7 +31,10 @@ try {
   const { page, ada, bob } = await openDemo(context, DEMO_LINK);
   await ada.add('Milk');
   await bob.has('Milk');
-  await page.locator('#nodes .running').nth(urls.length - 1).waitFor();
+  await page
+    .locator('#nodes .running')
+    .nth(urls.length - 1)
+    .waitFor();
 } finally {
   await context.close();
   rmSync(context.directory, { recursive: true, force: true });

@@ -51,7 +51,14 @@ test('without a response over WebTransport the client uses a WebSocket within 2 
   await context.addInitScript(() => {
     const never = new Promise(() => {});
     globalThis.tried = 0;
-    globalThis.WebTransport = class { constructor() { globalThis.tried += 1; } ready = never; closed = never; close() {} };
+    globalThis.WebTransport = class {
+      constructor() {
+        globalThis.tried += 1;
+      }
+      ready = never;
+      closed = never;
+      close() {}
+    };
   });
   // The page's clock stands still, except for those 2 s.
   const page = await context.newPage();
@@ -124,15 +131,18 @@ test('a page that can reach only one node returns to it after its restart', asyn
   const context = await device();
   await retold(context, ({ nodes }) => {
     // No process listens on this port.
-    for (const node of nodes) if (node.name !== 'n1') {
-      node.websocket = ['ws://127.0.0.1:9/'];
-      node.webtransport = [];
-    }
+    for (const node of nodes)
+      if (node.name !== 'n1') {
+        node.websocket = ['ws://127.0.0.1:9/'];
+        node.webtransport = [];
+      }
   });
   const page = await tab(context, cluster.url(0));
   assert.equal(await page.evaluate(() => shoal.status.node), 'n1');
   // The page listens itself, because polling can miss the short time without a connection.
-  await page.evaluate(() => void (globalThis.lost = shoal.until(() => shoal.status.state !== 'online')));
+  await page.evaluate(
+    () => void (globalThis.lost = shoal.until(() => shoal.status.state !== 'online')),
+  );
   const restarted = cluster.kill('n1');
   await page.evaluate(() => lost);
   await page.evaluate(() => list.counter('alone').add(1).acked);
@@ -157,11 +167,19 @@ test('two nodes are dialled, and the one that responds first is kept', async () 
   });
   const page = await tab(context, cluster.url(0), { transport: 'websocket' });
   await until(page, () => typeof globalThis.open, 'function');
-  const { OPEN, CLOSED } = await page.evaluate(() => (globalThis.open(), { OPEN: WebSocket.OPEN, CLOSED: WebSocket.CLOSED }));
+  const { OPEN, CLOSED } = await page.evaluate(
+    () => (globalThis.open(), { OPEN: WebSocket.OPEN, CLOSED: WebSocket.CLOSED }),
+  );
   await until(page, () => sockets.map(({ readyState }) => readyState), [CLOSED, OPEN]);
-  const [kept, { nodes }] = await page.evaluate(async () => [sockets[1].url, await (await fetch('/shoal.json')).json()]);
+  const [kept, { nodes }] = await page.evaluate(async () => [
+    sockets[1].url,
+    await (await fetch('/shoal.json')).json(),
+  ]);
   const { node } = await page.evaluate(() => shoal.status);
-  assert.ok(nodes.find(({ name }) => name === node).websocket.includes(kept), `${node} is not at ${kept}`);
+  assert.ok(
+    nodes.find(({ name }) => name === node).websocket.includes(kept),
+    `${node} is not at ${kept}`,
+  );
 });
 
 test('a large value is sent over a slow line on one connection', async () => {
@@ -194,7 +212,10 @@ test('a large value is sent over a slow line on one connection', async () => {
   const before = await page.evaluate(() => {
     globalThis.isSlow = true;
     globalThis.isAcked = false;
-    list.register('large').put('x'.repeat(1_000_000)).acked.then(() => (globalThis.isAcked = true));
+    list
+      .register('large')
+      .put('x'.repeat(1_000_000))
+      .acked.then(() => (globalThis.isAcked = true));
     return sockets;
   });
   await until(page, () => waiting.length > 10, true);
@@ -220,7 +241,10 @@ test('the client sends nothing to another cluster at the same address', async ()
   assert.equal(await page.evaluate(() => shoal.status.pending), 1);
   isOther = false;
   await page.evaluate(() => shoal.synced());
-  assert.deepEqual(await page.evaluate(() => [list.counter('ours').value, shoal.outbox.rejected.length]), [1, 0]);
+  assert.deepEqual(
+    await page.evaluate(() => [list.counter('ours').value, shoal.outbox.rejected.length]),
+    [1, 0],
+  );
   await restarted;
 });
 
@@ -228,7 +252,9 @@ test('a request that is made without a connection is served over the next one', 
   const page = await tab(await device(), cluster.url(0));
   await cluster.run(['put', 'app/elsewhere/key', '"there"']);
   await page.evaluate(() => {
-    globalThis.read = shoal.until(() => shoal.status.state !== 'online').then(() => shoal.collection('app/elsewhere', { keep: false }).register('key').get());
+    globalThis.read = shoal
+      .until(() => shoal.status.state !== 'online')
+      .then(() => shoal.collection('app/elsewhere', { keep: false }).register('key').get());
   });
   const restarted = cluster.kill(await page.evaluate(() => shoal.status.node));
   assert.equal(await page.evaluate(() => read), 'there');

@@ -18,7 +18,10 @@ test('a key is created once, and replaced only by its version', async () => {
   await assert.rejects(key.create({ user: 2 }), { code: 'exists' });
 
   const second = await key.replace(first, null);
-  await assert.rejects(key.delete(first), (error) => error.code === 'changed' && error.problem.version === second);
+  await assert.rejects(
+    key.delete(first),
+    (error) => error.code === 'changed' && error.problem.version === second,
+  );
   assert.deepEqual(await key.read(), { value: null, version: second, fence: null });
   await key.delete(second);
   assert.ok((await key.create(3)) > second);
@@ -41,7 +44,14 @@ test('concurrent updates and additions all count, also if responses are lost', a
 
   await stock.add(12);
   const sales = await Promise.allSettled([1, 2, 3, 4, 5, 6].map(() => stock.add(-3, { least: 0 })));
-  assert.deepEqual(sales.map(({ value, reason }) => value ?? reason.code).sort(), [0, 3, 6, 9, 'too_little', 'too_little']);
+  assert.deepEqual(sales.map(({ value, reason }) => value ?? reason.code).sort(), [
+    0,
+    3,
+    6,
+    9,
+    'too_little',
+    'too_little',
+  ]);
   assert.deepEqual([await stock.next(10), await stock.next()], [1, 11]);
 });
 
@@ -58,9 +68,21 @@ test('concurrent transfers keep their total and the expiry, and a refusal names 
   };
   await Promise.all([1, 2, 3].map(() => transaction(shoal, transfer, { seconds: 600 })));
 
-  const { unmet } = await commit(shoal, [{ at: to, add: 1 }, { at: from, add: -1, least: 0 }]).catch((error) => error);
-  assert.deepEqual(unmet.map(({ at, code }) => [at, code]), [[from, 'too_little']]);
-  assert.deepEqual((await snapshot(shoal, [from, to])).map(({ value, expiresAt }) => [value, expiresAt]), [[0, expires_at], [30, undefined]]);
+  const { unmet } = await commit(shoal, [
+    { at: to, add: 1 },
+    { at: from, add: -1, least: 0 },
+  ]).catch((error) => error);
+  assert.deepEqual(
+    unmet.map(({ at, code }) => [at, code]),
+    [[from, 'too_little']],
+  );
+  assert.deepEqual(
+    (await snapshot(shoal, [from, to])).map(({ value, expiresAt }) => [value, expiresAt]),
+    [
+      [0, expires_at],
+      [30, undefined],
+    ],
+  );
   await assert.rejects(commit(shoal, [{ at: 'app/accounts/a', put: 1 }]), { code: 'bad_request' });
 });
 
@@ -86,7 +108,9 @@ test('a watch shows each new version once, and ends with its signal or its clien
   await others.next();
   await other.close();
   assert.ok((await others.next()).done);
-  await assert.rejects(versioned(shoal, 'nowhere/names/a').watch().next(), { code: 'unknown_keyspace' });
+  await assert.rejects(versioned(shoal, 'nowhere/names/a').watch().next(), {
+    code: 'unknown_keyspace',
+  });
 });
 
 test('a lock has one holder, and its token fences the earlier one', async () => {

@@ -12,7 +12,15 @@ const LOOKS = { light: [1280, 'light'], dark: [1280, 'dark'], phone: [390, 'ligh
 const { cluster, device } = await open('--auth', 'on');
 const context = await device();
 context.setDefaultTimeout(0);
-const writer = await cluster.run(['token', 'create', 'writer', '--grant', 'read:*', '--grant', 'write:*']);
+const writer = await cluster.run([
+  'token',
+  'create',
+  'writer',
+  '--grant',
+  'read:*',
+  '--grant',
+  'write:*',
+]);
 
 // Opens the console in a new tab and logs in. `responses` replace those of the node, by path.
 async function tab(t, route, { token = writer, responses = {} } = {}) {
@@ -22,11 +30,16 @@ async function tab(t, route, { token = writer, responses = {} } = {}) {
   t.after(() => page.close().then(() => assert.deepEqual(errors, [])));
 
   // On a busy machine, a listing can miss its deadline.
-  await page.addLocatorHandler(page.getByRole('button', { name: 'Try again' }), (button) => button.click());
+  await page.addLocatorHandler(page.getByRole('button', { name: 'Try again' }), (button) =>
+    button.click(),
+  );
   await page.goto(`${cluster.url(0)}/console/#/${route}`);
   await page.fill('input[name=token]', token);
   for (const [path, respond] of Object.entries(responses)) {
-    await page.route((url) => url.pathname === path, (intercepted) => intercepted.fulfill(respond(intercepted.request())));
+    await page.route(
+      (url) => url.pathname === path,
+      (intercepted) => intercepted.fulfill(respond(intercepted.request())),
+    );
   }
   await press(page, 'Log in');
   await page.getByRole('button', { name: 'Log out' }).waitFor();
@@ -38,8 +51,14 @@ async function pictures(page, name) {
   for (const [look, [width, colorScheme]] of Object.entries(LOOKS)) {
     await page.setViewportSize({ width, height: 720 });
     await page.emulateMedia({ colorScheme });
-    await page.screenshot({ path: join(ROOT, `target/screenshots/console-${name}-${look}.png`), fullPage: true });
-    assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= width, `${name} is too wide in the look ${look}`);
+    await page.screenshot({
+      path: join(ROOT, `target/screenshots/console-${name}-${look}.png`),
+      fullPage: true,
+    });
+    assert.ok(
+      (await page.evaluate(() => document.documentElement.scrollWidth)) <= width,
+      `${name} is too wide in the look ${look}`,
+    );
   }
   await page.setViewportSize({ width: 1280, height: 720 });
 }
@@ -49,7 +68,10 @@ const follow = (page, name) => page.getByRole('link', { name, exact: true }).fir
 const sees = (page, text) => page.getByText(text).first().waitFor();
 const firstLine = () => document.querySelector('#health strong').textContent;
 const rowsCount = () => document.querySelectorAll('#rows tbody tr').length;
-const cells = () => [...document.querySelectorAll('#rows tr')].map((row) => [...row.cells].map((cell) => cell.textContent));
+const cells = () =>
+  [...document.querySelectorAll('#rows tr')].map((row) =>
+    [...row.cells].map((cell) => cell.textContent),
+  );
 const get = (address) => cluster.run(['get', address]);
 
 async function save(page, text) {
@@ -60,7 +82,9 @@ async function save(page, text) {
 // Waits until the table has exactly these keys, in this order.
 function lists(page, keys) {
   const rows = keys.map((key, at) => `:has(tr:nth-child(${at + 1}) a:text-is("${key}"))`);
-  return page.locator(`#rows tbody${rows.join('')}:not(:has(tr:nth-child(${keys.length + 1})))`).waitFor();
+  return page
+    .locator(`#rows tbody${rows.join('')}:not(:has(tr:nth-child(${keys.length + 1})))`)
+    .waitFor();
 }
 
 async function filter(page, path, label, operand) {
@@ -74,8 +98,19 @@ test('the first line says that all is well, and the charts show the requests', a
   const page = await tab(t, '');
   await until(page, firstLine, 'All is well.');
   const isBusy = () => parseFloat(document.querySelector('.legend .series-1 b').textContent) > 0;
-  while (!(await page.evaluate(isBusy))) await cluster.run(['--via', `127.0.0.1:${cluster.base}`, 'counter', 'add', 'app/stats/busy', '1']);
-  assert.equal(await page.getByRole('link', { name: 'n2' }).getAttribute('href'), `${cluster.url(1)}/console/`);
+  while (!(await page.evaluate(isBusy)))
+    await cluster.run([
+      '--via',
+      `127.0.0.1:${cluster.base}`,
+      'counter',
+      'add',
+      'app/stats/busy',
+      '1',
+    ]);
+  assert.equal(
+    await page.getByRole('link', { name: 'n2' }).getAttribute('href'),
+    `${cluster.url(1)}/console/`,
+  );
   await pictures(page, 'overview');
 
   await follow(page, 'Nodes');
@@ -92,7 +127,12 @@ test('a wrong token is refused with the reason', async (t) => {
 test('siblings are merged field by field, large numbers stay exact, and a later write survives', async (t) => {
   await cluster.run(['put', 'app/people/ada', '{"city":"London"}']);
   await cluster.run(['put', 'app/people/ada', '{"id":12345678901234567891,"city":"Paris"}']);
-  await cluster.run(['register', 'add-sibling', 'app/people/ada', '{"id":12345678901234567891,"city":"Turin","born":1815}']);
+  await cluster.run([
+    'register',
+    'add-sibling',
+    'app/people/ada',
+    '{"id":12345678901234567891,"city":"Turin","born":1815}',
+  ]);
   const page = await tab(t, 'data');
   await page.waitForSelector('#keyspaces');
   await pictures(page, 'keyspaces');
@@ -106,7 +146,10 @@ test('siblings are merged field by field, large numbers stay exact, and a later 
   await cluster.run(['register', 'add-sibling', 'app/people/ada', '"unseen"']);
   await press(page, 'Save');
   await sees(page, 'Saved.');
-  assert.deepEqual((await get('app/people/ada')).split('\n').sort(), ['"unseen"', '{"id":12345678901234567891,"city":"Turin","born":1815}']);
+  assert.deepEqual((await get('app/people/ada')).split('\n').sort(), [
+    '"unseen"',
+    '{"id":12345678901234567891,"city":"Turin","born":1815}',
+  ]);
   await page.locator('.sibling', { hasText: 'unseen' }).getByRole('button').click();
   await sees(page, 'Merged.');
   assert.equal(await get('app/people/ada'), '"unseen"');
@@ -131,16 +174,25 @@ test('a link with backslashes or a second # opens the key that the page names', 
 });
 
 test('the sibling of a field that reads show is marked, and a merge begins with it', async (t) => {
-  for (const put of ['older', 'newer']) await batch([{ at: 'app/seeds/tomato', path: ['row'], put }]);
+  for (const put of ['older', 'newer'])
+    await batch([{ at: 'app/seeds/tomato', path: ['row'], put }]);
   const page = await tab(t, 'data/app/seeds/tomato');
-  assert.match(await page.locator('.sibling', { hasText: 'shown by reads' }).textContent(), /newer/);
+  assert.match(
+    await page.locator('.sibling', { hasText: 'shown by reads' }).textContent(),
+    /newer/,
+  );
   assert.equal(await page.inputValue('textarea'), '"newer"');
 });
 
 test('siblings that differ in thousands of fields are merged without a table', async (t) => {
   for (const sibling of ['a', 'b']) {
     const fields = Array.from({ length: 600 }, (_, at) => [`${sibling}${at}`, at]);
-    await cluster.run(['register', 'add-sibling', 'app/wide/row', JSON.stringify(Object.fromEntries(fields))]);
+    await cluster.run([
+      'register',
+      'add-sibling',
+      'app/wide/row',
+      JSON.stringify(Object.fromEntries(fields)),
+    ]);
   }
   const page = await tab(t, 'data/app/wide/row');
   assert.equal(Object.keys(JSON.parse(await page.inputValue('textarea'))).length, 1200);
@@ -152,14 +204,18 @@ test('indentation does not make a deeply nested value many times as large', asyn
   await cluster.run(['put', 'app/deep/row', value]);
   await cluster.run(['register', 'add-sibling', 'app/deep/row', `[${value}]`]);
   const text = await (await tab(t, 'data/app/deep/row')).inputValue('textarea');
-  assert.ok(text.length < 2 * value.length && text.replace(/\s/g, '').includes(value), `${text.length} characters`);
+  assert.ok(
+    text.length < 2 * value.length && text.replace(/\s/g, '').includes(value),
+    `${text.length} characters`,
+  );
 });
 
 test('a key is created, edited and deleted with the keyboard alone', async (t) => {
   const page = await tab(t, 'data/cache');
   const { keyboard } = page;
   const reach = async (name) => {
-    const isThere = (name) => [document.activeElement.ariaLabel, document.activeElement.textContent].includes(name);
+    const isThere = (name) =>
+      [document.activeElement.ariaLabel, document.activeElement.textContent].includes(name);
     while (!(await page.evaluate(isThere, name))) await keyboard.press('Tab');
   };
   const enter = (name) => reach(name).then(() => keyboard.press('Enter'));
@@ -188,7 +244,12 @@ test('a key is created, edited and deleted with the keyboard alone', async (t) =
 });
 
 test('the fields of a map are shown and changed by their types', async (t) => {
-  const operations = [{ path: ['visits'], counter_add: 5 }, { path: ['tags'], set_add: 'old' }, { path: ['done'], flag: true }, { path: ['json', 'name'], put: 'Bob' }];
+  const operations = [
+    { path: ['visits'], counter_add: 5 },
+    { path: ['tags'], set_add: 'old' },
+    { path: ['done'], flag: true },
+    { path: ['json', 'name'], put: 'Bob' },
+  ];
   await batch(operations.map((operation) => ({ at: 'app/people/bob', ...operation })));
   const page = await tab(t, 'data/app/people/bob');
   await page.waitForSelector('.lineage');
@@ -207,12 +268,20 @@ test('the fields of a map are shown and changed by their types', async (t) => {
   await until(page, () => document.querySelector('pre.value')?.textContent, '"Robert"');
   await press(page, 'Remove done');
   await sees(page, 'Removed.');
-  assert.deepEqual(JSON.parse(await get('app/people/bob')), { json: { name: 'Robert' }, tags: ['new'], visits: 3 });
+  assert.deepEqual(JSON.parse(await get('app/people/bob')), {
+    json: { name: 'Robert' },
+    tags: ['new'],
+    visits: 3,
+  });
 });
 
 test('an edit keeps the content type and the expiry, and a large value is cut', async (t) => {
   const headers = { 'shoal-context': 'none', 'content-type': 'text/csv' };
-  await call('/v1/data/app/files/long?expires_in=100000', { method: 'PUT', headers, body: `${'a,b '.repeat(49)}a,b\n`.repeat(4000) });
+  await call('/v1/data/app/files/long?expires_in=100000', {
+    method: 'PUT',
+    headers,
+    body: `${'a,b '.repeat(49)}a,b\n`.repeat(4000),
+  });
   const page = await tab(t, 'data/app/files/long');
   await sees(page, 'Show all 781 KiB');
   await pictures(page, 'long');
@@ -220,11 +289,19 @@ test('an edit keeps the content type and the expiry, and a large value is cut', 
   await save(page, 'c,d');
   await sees(page, 'Saved.');
   const [value] = (await call('/v1/data/app/files/long')).values;
-  assert.deepEqual([atob(value.base64), value.content_type, 'expires_at' in value], ['c,d', 'text/csv', true]);
+  assert.deepEqual(
+    [atob(value.base64), value.content_type, 'expires_at' in value],
+    ['c,d', 'text/csv', true],
+  );
 });
 
 test('a search by prefix reaches every key, page by page', async (t) => {
-  await batch(Array.from({ length: 130 }, (_, at) => ({ at: `app/many/${at < 120 ? 'a' : 'b'}${at}`, put: { at } })));
+  await batch(
+    Array.from({ length: 130 }, (_, at) => ({
+      at: `app/many/${at < 120 ? 'a' : 'b'}${at}`,
+      put: { at },
+    })),
+  );
   const page = await tab(t, 'data/app/many?prefix=a');
   for (const count of [50, 100]) {
     await until(page, rowsCount, count);
@@ -245,14 +322,24 @@ test('a search by prefix reaches every key, page by page', async (t) => {
 });
 
 test('documents are filtered and sorted by their columns, and the page names the index', async (t) => {
-  const order = (at) => ({ status: at % 2 ? 'open' : 'shipped', cents: 900 - 100 * at, customer: { city: ['Oslo', 'Turin', 'Zürich'][at % 3] }, tags: ['gift'] });
-  await batch(Array.from({ length: 6 }, (_, at) => ({ at: `docs/orders/o${at}`, document: order(at) })));
+  const order = (at) => ({
+    status: at % 2 ? 'open' : 'shipped',
+    cents: 900 - 100 * at,
+    customer: { city: ['Oslo', 'Turin', 'Zürich'][at % 3] },
+    tags: ['gift'],
+  });
+  await batch(
+    Array.from({ length: 6 }, (_, at) => ({ at: `docs/orders/o${at}`, document: order(at) })),
+  );
   await cluster.run(['index', 'create', 'docs/orders', 'cents', '--name', 'price', '--wait']);
   const page = await tab(t, 'data/docs/orders');
   await filter(page, 'status', '=', 'open');
   await lists(page, ['o1', 'o3', 'o5']);
   await sees(page, 'rows examined without an index');
-  assert.deepEqual((await page.evaluate(cells)).slice(0, 2), [['Key', 'cents', 'customer.city', 'status', 'tags'], ['o1', '800', 'Turin', 'open', '["gift"]']]);
+  assert.deepEqual((await page.evaluate(cells)).slice(0, 2), [
+    ['Key', 'cents', 'customer.city', 'status', 'tags'],
+    ['o1', '800', 'Turin', 'open', '["gift"]'],
+  ]);
 
   await press(page, 'cents');
   await lists(page, ['o5', 'o3', 'o1']);
@@ -274,7 +361,10 @@ test('documents are filtered and sorted by their columns, and the page names the
 
 test('a filter in the address can have alternatives', async (t) => {
   await batch([1, 2, 3].map((n) => ({ at: `docs/either/k${n}`, document: { n } })));
-  const page = await tab(t, `data/docs/either?where=${encodeURIComponent('{"or":[{"n":1},{"n":{"gt":2}}]}')}`);
+  const page = await tab(
+    t,
+    `data/docs/either?where=${encodeURIComponent('{"or":[{"n":1},{"n":{"gt":2}}]}')}`,
+  );
   await lists(page, ['k1', 'k3']);
   await filter(page, 'n', '>', '1');
   await lists(page, ['k3']);
@@ -285,11 +375,20 @@ test('a filter in the address can have alternatives', async (t) => {
 test('the table keeps large numbers exact, and shows siblings and values that are no objects', async (t) => {
   await cluster.run(['put', 'app/odd/a', '{"i.d":9007199254740992,"text":"12"}']);
   await cluster.run(['put', 'app/odd/b', '{"i.d":9007199254740993,"text":"<b>"}']);
-  await call('/v1/data/app/odd/c', { method: 'PUT', headers: { 'shoal-context': 'none', 'content-type': 'text/plain' }, body: 'plain' });
+  await call('/v1/data/app/odd/c', {
+    method: 'PUT',
+    headers: { 'shoal-context': 'none', 'content-type': 'text/plain' },
+    body: 'plain',
+  });
   await batch([1, 2].map((put) => ({ at: 'app/odd/d', put })));
   const page = await tab(t, 'data/app/odd');
   await sees(page, '2 siblings');
-  const expected = [['Key', 'i\\.d', 'text', 'Value'], ['a', '9007199254740992', '"12"', ''], ['b', '9007199254740993', '<b>', ''], ['c', '', '', 'plain']];
+  const expected = [
+    ['Key', 'i\\.d', 'text', 'Value'],
+    ['a', '9007199254740992', '"12"', ''],
+    ['b', '9007199254740993', '<b>', ''],
+    ['c', '', '', 'plain'],
+  ];
   assert.deepEqual((await page.evaluate(cells)).slice(0, 4), expected);
   await filter(page, 'i\\.d', '=', '9007199254740993');
   await lists(page, ['b']);
@@ -300,12 +399,29 @@ test('the table keeps large numbers exact, and shows siblings and values that ar
 });
 
 test('a query that needs an index shows its command, the build shows its progress, and a long search pauses', async (t) => {
-  const index = { name: 'due', paths: ['done', 'due'], collection: 'big', across: false, ready: false, progress: 0.4 };
+  const index = {
+    name: 'due',
+    paths: ['done', 'due'],
+    collection: 'big',
+    across: false,
+    ready: false,
+    progress: 0.4,
+  };
   const command = 'shoal index create docs/big due';
   const empty = { rows: [], cursor: 'more', complete: true, index: 'due', examined: 60000 };
   const responses = {
     '/v1/keyspaces/docs/indexes': () => ({ json: [index, { ...index, collection: 'bi' }] }),
-    '/v1/query/docs/big': () => (index.ready ? { json: empty } : { status: 400, json: { code: 'needs_index', detail: `too many rows to sort without an index; create one: ${command}`, command } }),
+    '/v1/query/docs/big': () =>
+      index.ready
+        ? { json: empty }
+        : {
+            status: 400,
+            json: {
+              code: 'needs_index',
+              detail: `too many rows to sort without an index; create one: ${command}`,
+              command,
+            },
+          },
   };
   const page = await tab(t, 'data/docs/big?order=due', { responses });
   await sees(page, command);
@@ -313,7 +429,11 @@ test('a query that needs an index shows its command, the build shows its progres
   await sees(page, 'done,due');
   await pictures(page, 'needs-index');
   index.ready = true;
-  await until(page, () => [...document.querySelectorAll('#indexes td:last-child')].map((cell) => cell.textContent), ['ready']);
+  await until(
+    page,
+    () => [...document.querySelectorAll('#indexes td:last-child')].map((cell) => cell.textContent),
+    ['ready'],
+  );
   await press(page, 'Run again');
   await sees(page, '120,000 rows examined with the index due');
   await sees(page, '0 keys so far');
@@ -336,7 +456,9 @@ test('where a delete wins, a new key is a document that keeps unseen fields, and
 
 test('a token that may only read one keyspace sees its keys and changes nothing', async (t) => {
   await cluster.run(['put', 'app/people/eve', '1']);
-  const page = await tab(t, 'data/app/people/eve', { token: await cluster.run(['token', 'create', 'reader', '--grant', 'read:app']) });
+  const page = await tab(t, 'data/app/people/eve', {
+    token: await cluster.run(['token', 'create', 'reader', '--grant', 'read:app']),
+  });
   await press(page, 'Edit');
   await save(page, '2');
   await sees(page, /Nothing was changed.*write:app/);
@@ -349,12 +471,16 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
   const sent = [];
   const key = (record) => (request) => {
     if (request.method() === 'GET') return record;
-    sent.push(['if-match', 'if-none-match', 'shoal-context'].map((name) => request.headers()[name]));
+    sent.push(
+      ['if-match', 'if-none-match', 'shoal-context'].map((name) => request.headers()[name]),
+    );
     return { status: 412, json: { detail: 'refused' } };
   };
   const responses = {
     '/v1/keyspaces': () => ({ json: [{ name: 'names', layout: 'key', consistent: true }] }),
-    '/v1/data/names/ada': key({ json: { key: 'ada', type: 'register', values: [{ json: 1 }], version: 7 } }),
+    '/v1/data/names/ada': key({
+      json: { key: 'ada', type: 'register', values: [{ json: 1 }], version: 7 },
+    }),
     '/v1/data/names/bob': key({ status: 404, json: { code: 'not_found' } }),
   };
   for (const name of ['ada', 'bob']) {
@@ -363,32 +489,62 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
     await save(page, '2');
     await sees(page, 'the key has changed since this page read it');
   }
-  assert.deepEqual(sent, [['"7"', undefined, undefined], [undefined, '*', undefined]]);
+  assert.deepEqual(sent, [
+    ['"7"', undefined, undefined],
+    [undefined, '*', undefined],
+  ]);
 });
 
 test('collections are listed with their sizes, also from short responses', async (t) => {
   const path = '/v1/keyspaces/app/collections';
-  const collections = [{ collection: 'events', keys: 1e6, bytes: 3e9 }, { collection: 'settings', keys: 1, bytes: 40 }];
-  const part = (request) => (request.url().includes('cursor=') ? { collections: [collections[1]] } : { collections: [collections[0]], cursor: 'more' });
-  const page = await tab(t, 'data/app?sizes=true', { responses: { [path]: (request) => ({ json: { ...part(request), complete: true } }) } });
+  const collections = [
+    { collection: 'events', keys: 1e6, bytes: 3e9 },
+    { collection: 'settings', keys: 1, bytes: 40 },
+  ];
+  const part = (request) =>
+    request.url().includes('cursor=')
+      ? { collections: [collections[1]] }
+      : { collections: [collections[0]], cursor: 'more' };
+  const page = await tab(t, 'data/app?sizes=true', {
+    responses: { [path]: (request) => ({ json: { ...part(request), complete: true } }) },
+  });
   await sees(page, '1,000,000');
   await sees(page, /^2 collections$/);
   await pictures(page, 'collections');
 });
 
 test('a cluster of 30 nodes fits the page, and one without a layout says what it waits for', async (t) => {
-  const [status, layouts, repair] = await Promise.all(['status', 'layouts', 'repair'].map((name) => call(`/v1/${name}`)));
+  const [status, layouts, repair] = await Promise.all(
+    ['status', 'layouts', 'repair'].map((name) => call(`/v1/${name}`)),
+  );
   const ids = Array.from({ length: 30 }, (_, at) => ({ name: `node-${at + 1}`, node: `id${at}` }));
-  const members = ids.map((id, at) => ({ ...status.members[0], ...id, state: at === 16 ? 'down' : 'alive', round_trip_us: 400 }));
+  const members = ids.map((id, at) => ({
+    ...status.members[0],
+    ...id,
+    state: at === 16 ? 'down' : 'alive',
+    round_trip_us: 400,
+  }));
   const traffic = (rate, ms) => ({ per_second: rate, median_ms: 1, p99_ms: ms });
-  const sample = (_, at) => ({ at: at * 1e4, reads: traffic(9000 + 3000 * Math.sin(at / 20), 2), writes: traffic(at * 9, at % 90 > 80 ? 32 : 8), disk_used_bytes: 3e10 + at * 1e7, disk_free_bytes: 2e11 });
-  const responding = (all) => Object.fromEntries(Object.entries(all).map(([name, json]) => [`/v1/${name}`, () => ({ json })]));
+  const sample = (_, at) => ({
+    at: at * 1e4,
+    reads: traffic(9000 + 3000 * Math.sin(at / 20), 2),
+    writes: traffic(at * 9, at % 90 > 80 ? 32 : 8),
+    disk_used_bytes: 3e10 + at * 1e7,
+    disk_free_bytes: 2e11,
+  });
+  const responding = (all) =>
+    Object.fromEntries(
+      Object.entries(all).map(([name, json]) => [`/v1/${name}`, () => ({ json })]),
+    );
 
   const large = responding({
     status: { ...status, ...ids[0], members },
     members: ids.map((id, at) => ({ ...id, responded: at !== 16, members })),
     layouts: { ...layouts, nodes: ids.map((id) => ({ ...layouts.nodes[0], ...id })) },
-    repair: ids.map((id, at) => ({ ...id, report: at === 16 ? null : { ...repair[0].report, pending_handoffs: [] } })),
+    repair: ids.map((id, at) => ({
+      ...id,
+      report: at === 16 ? null : { ...repair[0].report, pending_handoffs: [] },
+    })),
     history: { now: 3.6e6, samples: Array.from({ length: 361 }, sample) },
   });
   const page = await tab(t, '', { responses: large });
@@ -398,25 +554,65 @@ test('a cluster of 30 nodes fits the page, and one without a layout says what it
   await until(page, () => document.querySelectorAll('#links .bad').length, 29);
   await pictures(page, 'nodes-30');
 
-  const unformed = { ...status, layout: null, serving: false, not_serving_because: 'waiting for 2 more nodes', members: [] };
-  const none = responding({ status: unformed, members: [], layouts: { ...layouts, active: [], nodes: [] }, repair: [], history: { now: 0, samples: [] } });
+  const unformed = {
+    ...status,
+    layout: null,
+    serving: false,
+    not_serving_because: 'waiting for 2 more nodes',
+    members: [],
+  };
+  const none = responding({
+    status: unformed,
+    members: [],
+    layouts: { ...layouts, active: [], nodes: [] },
+    repair: [],
+    history: { now: 0, samples: [] },
+  });
   const empty = await tab(t, '', { responses: none });
   await until(empty, firstLine, 'The cluster has not formed yet.');
   await pictures(empty, 'overview-0');
 });
 
 test('a transfer shows its bytes and time left, and a stalled repair its cause and runbook', async (t) => {
-  const [status, layouts, [own, ...others]] = await Promise.all(['status', 'layouts', 'repair'].map((name) => call(`/v1/${name}`)));
-  const progress = { left: 3, done: 1, bytes_done: 2 ** 30, bytes_left: 3 * 2 ** 30, bytes_per_s: 2 ** 20, seconds_left: 3072, is_transfer: true };
-  const failing = [{ with: 'n9', partitions: [{ index: 17 }], cause: 'n9 does not respond in time', for_s: 240, stalled: true }];
+  const [status, layouts, [own, ...others]] = await Promise.all(
+    ['status', 'layouts', 'repair'].map((name) => call(`/v1/${name}`)),
+  );
+  const progress = {
+    left: 3,
+    done: 1,
+    bytes_done: 2 ** 30,
+    bytes_left: 3 * 2 ** 30,
+    bytes_per_s: 2 ** 20,
+    seconds_left: 3072,
+    is_transfer: true,
+  };
+  const failing = [
+    {
+      with: 'n9',
+      partitions: [{ index: 17 }],
+      cause: 'n9 does not respond in time',
+      for_s: 240,
+      stalled: true,
+    },
+  ];
   const responses = {
-    '/v1/status': () => ({ json: { ...status, warnings: ['repair is stalled (docs/runbooks/stalled-repair.md)'] } }),
+    '/v1/status': () => ({
+      json: { ...status, warnings: ['repair is stalled (docs/runbooks/stalled-repair.md)'] },
+    }),
     '/v1/layouts': () => ({ json: { ...layouts, transfer: progress } }),
-    '/v1/repair': () => ({ json: [{ ...own, report: { ...own.report, progress, failing } }, ...others] }),
+    '/v1/repair': () => ({
+      json: [{ ...own, report: { ...own.report, progress, failing } }, ...others],
+    }),
   };
   const page = await tab(t, 'nodes', { responses });
-  await page.locator('#health', { hasText: '1 GiB done, 3 GiB left, about 51 min at 1 MiB/s' }).waitFor();
-  await page.locator('#running', { hasText: 'Stalled for 4 min with n9 in partition 17: n9 does not respond in time' }).waitFor();
+  await page
+    .locator('#health', { hasText: '1 GiB done, 3 GiB left, about 51 min at 1 MiB/s' })
+    .waitFor();
+  await page
+    .locator('#running', {
+      hasText: 'Stalled for 4 min with n9 in partition 17: n9 does not respond in time',
+    })
+    .waitFor();
   await page.waitForSelector('#health a[href="#/runbooks/stalled-repair"]');
   await pictures(page, 'nodes-transfer');
   await follow(page, 'Overview');
@@ -427,11 +623,32 @@ test('a transfer shows its bytes and time left, and a stalled repair its cause a
 
 test('regions are drawn with their round trips, and a silent one has an unknown lag', async (t) => {
   const status = await call('/v1/status');
-  const regions = Object.entries({ ap: 0, eu: 3, us: 2 }).map(([name, responded]) => ({ name, nodes: 3, responded, areas: [] }));
-  const link = (from, to) => ({ from, to, round_trip_us: [from, to].includes('ap') ? null : 80_000, lag_s: from === 'ap' ? null : 0.1, compared_s: 240 });
-  const links = regions.flatMap((from) => regions.filter((to) => to !== from).map((to) => link(from.name, to.name)));
+  const regions = Object.entries({ ap: 0, eu: 3, us: 2 }).map(([name, responded]) => ({
+    name,
+    nodes: 3,
+    responded,
+    areas: [],
+  }));
+  const link = (from, to) => ({
+    from,
+    to,
+    round_trip_us: [from, to].includes('ap') ? null : 80_000,
+    lag_s: from === 'ap' ? null : 0.1,
+    compared_s: 240,
+  });
+  const links = regions.flatMap((from) =>
+    regions.filter((to) => to !== from).map((to) => link(from.name, to.name)),
+  );
   const responses = {
-    '/v1/status': () => ({ json: { ...status, members: status.members.map((member) => ({ ...member, ...(member.name === 'n3' ? { region: 'ap', state: 'down' } : { region: 'eu' }) })) } }),
+    '/v1/status': () => ({
+      json: {
+        ...status,
+        members: status.members.map((member) => ({
+          ...member,
+          ...(member.name === 'n3' ? { region: 'ap', state: 'down' } : { region: 'eu' }),
+        })),
+      },
+    }),
     '/v1/regions': () => ({ json: { regions, links } }),
   };
   const page = await tab(t, '', { responses });
@@ -479,12 +696,18 @@ test('a stopped node is named in the first line, with a link to the runbook', as
 });
 
 async function call(path, { headers, ...request } = {}) {
-  const response = await fetch(cluster.url(0) + path, { ...request, headers: { ...headers, authorization: `Bearer ${writer}` } });
+  const response = await fetch(cluster.url(0) + path, {
+    ...request,
+    headers: { ...headers, authorization: `Bearer ${writer}` },
+  });
   assert.equal(response.status, 200);
   return response.json();
 }
 
 async function batch(operations) {
   const responses = await call('/v1/batch', { method: 'POST', body: JSON.stringify(operations) });
-  assert.deepEqual(responses.filter(({ status }) => status !== 200), []);
+  assert.deepEqual(
+    responses.filter(({ status }) => status !== 200),
+    [],
+  );
 }

@@ -24,8 +24,13 @@ try {
   await page.click('h1');
 
   await page.setViewportSize({ width: 1728, height: 600 });
-  await page.addStyleTag({ content: 'html { zoom: 1.5 } body > header, footer { display: none } main { margin: 0 }' });
-  await page.screenshot({ path: join(import.meta.dirname, '../../../docs/images/demo.png'), fullPage: true });
+  await page.addStyleTag({
+    content: 'html { zoom: 1.5 } body > header, footer { display: none } main { margin: 0 }',
+  });
+  await page.screenshot({
+    path: join(import.meta.dirname, '../../../docs/images/demo.png'),
+    fullPage: true,
+  });
 } finally {
   await context.close();
   rmSync(context.directory, { recursive: true, force: true });

@@ -15,7 +15,10 @@ export async function openDemo(context, url) {
     },
     async logIn(token) {
       await page.getByLabel('Access token').fill(token);
-      await Promise.all([page.waitForEvent('load'), page.getByRole('button', { name: 'Log in' }).click()]);
+      await Promise.all([
+        page.waitForEvent('load'),
+        page.getByRole('button', { name: 'Log in' }).click(),
+      ]);
     },
   };
 }

@@ -10,7 +10,8 @@ const PICTURES = join(import.meta.dirname, '../../../target/screenshots');
 
 const { cluster, device } = await open();
 const context = await device();
-const picture = (page, name) => page.screenshot({ path: join(PICTURES, `${name}.png`), fullPage: true });
+const picture = (page, name) =>
+  page.screenshot({ path: join(PICTURES, `${name}.png`), fullPage: true });
 
 test('an offline device exchanges no writes, also after a reload, and then all changes merge', async () => {
   await cluster.run(['put', 'docs/groceries/no-item', 'null']);
@@ -92,7 +93,8 @@ test('on a phone, the page stops and starts nodes, and opens again while all of 
 test('the demo inside the program takes a token, shows refused writes, and stops no node without the link', async (t) => {
   const plain = await Cluster.startPlain('--nodes', '1', '--auth', 'on');
   t.after(() => plain.stop());
-  const token = (right) => plain.run(['token', 'create', right, '--grant', `${right}:docs/groceries`]);
+  const token = (right) =>
+    plain.run(['token', 'create', right, '--grant', `${right}:docs/groceries`]);
   const { page, ada, bob, logIn } = await openDemo(context, `${plain.url(0)}/demo/`);
   await logIn(await token('read'));
   await ada.add('Milk');

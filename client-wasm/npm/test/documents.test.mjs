@@ -7,11 +7,15 @@ import { sandbox } from 'shoal-client/testing';
 import { parseWithDigits } from '../src/values/digits.js';
 import { aggregate } from '../src/http/queries.js';
 
-const { replicas: [ada, ben], close } = await sandbox();
+const {
+  replicas: [ada, ben],
+  close,
+} = await sandbox();
 after(close);
 
 const remote = (shoal, path) => shoal.documents(path, { keep: false });
-const both = (name, keyspace = 'docs') => Promise.all([ada, ben].map((shoal) => shoal.documents(`${keyspace}/${name}`).loaded()));
+const both = (name, keyspace = 'docs') =>
+  Promise.all([ada, ben].map((shoal) => shoal.documents(`${keyspace}/${name}`).loaded()));
 const keys = (rows) => rows.map(({ key }) => key);
 const id = '1';
 
@@ -38,10 +42,17 @@ test('patches follow the examples of RFC 7396, whether the collection is kept or
     [{ e: null }, { a: 1 }, { e: null, a: 1 }],
     // Unlike in the RFC, a patch leaves no object without fields.
     [{}, { a: { bb: { ccc: null } } }, {}],
-    [{ a: 1, b: { c: 1 } }, { a: { c: 1 }, b: 1 }, { a: { c: 1 }, b: 1 }],
+    [
+      { a: 1, b: { c: 1 } },
+      { a: { c: 1 }, b: 1 },
+      { a: { c: 1 }, b: 1 },
+    ],
   ];
   for (const keyspace of ['docs', 'app']) {
-    for (const list of [await ada.documents(`${keyspace}/kept`).loaded(), remote(ada, `${keyspace}/not kept`)]) {
+    for (const list of [
+      await ada.documents(`${keyspace}/kept`).loaded(),
+      remote(ada, `${keyspace}/not kept`),
+    ]) {
       for (const [target, patch, result] of examples) {
         list.insert({ id, ...target });
         const { acked } = list.update(id, patch);
@@ -57,13 +68,28 @@ test('patches follow the examples of RFC 7396, whether the collection is kept or
 
 test('a document is read as it was written, and what is not JSON is refused', async () => {
   const [here, there] = await both('exact');
-  const value = { id, n: 2n ** 63n + 1n, ids: [-(2n ** 53n) - 1n, 1e20, '", 12345678901234567890'], none: null, empty: {}, ['__proto__']: { '': 1 } };
+  const value = {
+    id,
+    n: 2n ** 63n + 1n,
+    ids: [-(2n ** 53n) - 1n, 1e20, '", 12345678901234567890'],
+    none: null,
+    empty: {},
+    ['__proto__']: { '': 1 },
+  };
   const copy = there.live(id);
   await here.insert({ ...value, skipped: undefined });
   await copy.until(() => copy.value);
   assert.deepEqual(copy.value, value);
 
-  for (const wrong of [null, [], 'text', add(1), { a: new Set() }, { a: Uint8Array.of(1) }, { a: [add(1)] }]) {
+  for (const wrong of [
+    null,
+    [],
+    'text',
+    add(1),
+    { a: new Set() },
+    { a: Uint8Array.of(1) },
+    { a: [add(1)] },
+  ]) {
     assert.throws(() => here.update(id, wrong), { code: 'bad_request' });
   }
   await assert.rejects(here.update(id, { ...Array(257).fill(1) }), { code: 'bad_request' });
@@ -79,7 +105,11 @@ test('concurrent additions stay when a document is read, changed and put back', 
   await there.until(() => there.live(id).value?.votes === 11);
 
   const read = { ...(await here.get(id)), title: 'b' };
-  await concurrently(here, () => here.insert(read), () => there.update(id, { votes: add(2), tags: addToSet('ui') }));
+  await concurrently(
+    here,
+    () => here.insert(read),
+    () => there.update(id, { votes: add(2), tags: addToSet('ui') }),
+  );
   assert.deepEqual(await here.get(id), { id, title: 'b', votes: 13, tags: ['bug', 'ui'] });
 });
 
@@ -96,21 +126,46 @@ test('selected fields and aggregates follow offline writes, and count the value 
   assert.equal(totals.value.sum.votes, 1);
   assert.equal(totals.value, here.live(query).value);
 
-  await concurrently(here, async () => {
-    const changed = totals.until(() => totals.value.count === 2);
-    await Promise.all([here.update('b', { votes: add(1) }), here.update('a', { votes: 2 }), changed]);
-    assert.deepEqual(totals.value, { count: 2, sum: { votes: 12 }, min: {}, max: { title: 'B' }, complete: true, beyondRange: false });
-    assert.deepEqual(rows.value[1], { key: 'b', fields: { votes: 10 }, pending: true });
-  }, () => there.update('a', { votes: 3 }));
+  await concurrently(
+    here,
+    async () => {
+      const changed = totals.until(() => totals.value.count === 2);
+      await Promise.all([
+        here.update('b', { votes: add(1) }),
+        here.update('a', { votes: 2 }),
+        changed,
+      ]);
+      assert.deepEqual(totals.value, {
+        count: 2,
+        sum: { votes: 12 },
+        min: {},
+        max: { title: 'B' },
+        complete: true,
+        beyondRange: false,
+      });
+      assert.deepEqual(rows.value[1], { key: 'b', fields: { votes: 10 }, pending: true });
+    },
+    () => there.update('a', { votes: 3 }),
+  );
   await here.until(() => here.conflicts('a'));
   for (const fromNodes of [false, true]) {
-    assert.equal((await here.aggregate(query, { fromNodes })).sum.votes, 10 + (await here.get('a')).votes);
+    assert.equal(
+      (await here.aggregate(query, { fromNodes })).sum.votes,
+      10 + (await here.get('a')).votes,
+    );
     assert.deepEqual((await here.find(chosen, { fromNodes })).rows, rows.value);
   }
 
-  for (const [wrong, place] of [[query, 'sum'], [{ where: { or: [{ id }] } }, 'where.or.0']]) await assert.rejects(here.find(wrong), { problem: { place } });
+  for (const [wrong, place] of [
+    [query, 'sum'],
+    [{ where: { or: [{ id }] } }, 'where.or.0'],
+  ])
+    await assert.rejects(here.find(wrong), { problem: { place } });
   await here.update('a', { title: 'x'.repeat(4097) });
-  assert.deepEqual([totals.value.error.code, totals.value.max, totals.value.count], ['limit', {}, 2]);
+  assert.deepEqual(
+    [totals.value.error.code, totals.value.max, totals.value.count],
+    ['limit', {}, 2],
+  );
   assert.match(totals.value.error.message, /^limit `min_max_bytes` exceeded/);
 });
 
@@ -120,8 +175,16 @@ test('the aggregates of several pages combine exactly', async () => {
     '{"count":0,"sum":{"a":0,"b":0},"min":{"a":null},"cursor":"2","complete":true}',
     '{"count":1,"sum":{"a":0.2,"b":0.25},"min":{"a":0},"complete":true}',
   ];
-  const { result } = await aggregate(({ cursor = 0 }) => parseWithDigits(pages[cursor]), { sum: ['a', 'b'], min: 'a' });
-  assert.deepEqual(result, { count: 3, sum: { a: 0.3, b: 2n ** 53n + 1n }, min: { a: 0 }, max: {} });
+  const { result } = await aggregate(({ cursor = 0 }) => parseWithDigits(pages[cursor]), {
+    sum: ['a', 'b'],
+    min: 'a',
+  });
+  assert.deepEqual(result, {
+    count: 3,
+    sum: { a: 0.3, b: 2n ** 53n + 1n },
+    min: { a: 0 },
+    max: {},
+  });
 });
 
 test('an offline vote does not revive a deleted issue', async () => {
@@ -129,8 +192,15 @@ test('an offline vote does not revive a deleted issue', async () => {
   const issue = here.live(id);
   await there.insert({ id, title: 'a' });
   await issue.until(() => issue.value);
-  await concurrently(here, () => here.update(id, { votes: add(1) }), () => there.delete(id));
-  assert.deepEqual([issue.value, await here.count(), await there.count({}, { fromNodes: true })], [null, 0, 0]);
+  await concurrently(
+    here,
+    () => here.update(id, { votes: add(1) }),
+    () => there.delete(id),
+  );
+  assert.deepEqual(
+    [issue.value, await here.count(), await there.count({}, { fromNodes: true })],
+    [null, 0, 0],
+  );
   await assert.rejects(here.update(id, { votes: add(1) }), { code: 'not_found' });
 });
 
@@ -139,7 +209,10 @@ test('a refused patch is listed with all of its fields, and can be retried once'
   list.update(id, { a: { b: 1 }, c: null, n: add(2) });
   await ada.outbox.until(() => ada.outbox.rejected.length > 0);
   const [{ id: rejected, path, code, operation, value }] = ada.outbox.rejected;
-  assert.deepEqual([path, code, operation, value], [list.path, 'not_found', 'update', { a: { b: 1 }, c: null, n: { add: [2] } }]);
+  assert.deepEqual(
+    [path, code, operation, value],
+    [list.path, 'not_found', 'update', { a: { b: 1 }, c: null, n: { add: [2] } }],
+  );
 
   list.insert({ id, c: 1 });
   await ada.outbox.retry(rejected).acked;
@@ -153,11 +226,17 @@ test('writes to a keyspace that was never looked up wait in order, and one that 
   list.insert({ id, n: 1 });
   list.insert({ id: 'large', text: 'x'.repeat(2_000_000) });
   await list.update(id, { n: add(1) });
-  assert.deepEqual([list.state, await list.get(id), ada.status.pending], ['loading', { id, n: 2 }, 3]);
+  assert.deepEqual(
+    [list.state, await list.get(id), ada.status.pending],
+    ['loading', { id, n: 2 }, 3],
+  );
   await ada.online();
   await list.update(id, { n: add(1) }).acked;
   assert.deepEqual((await list.find()).rows, [{ id, n: 3 }]);
-  assert.deepEqual(ada.outbox.rejected.map(({ value }) => value.text.length), [2_000_000]);
+  assert.deepEqual(
+    ada.outbox.rejected.map(({ value }) => value.text.length),
+    [2_000_000],
+  );
   ada.outbox.discard(ada.outbox.rejected[0].id);
   await ada.outbox.until(() => ada.outbox.rejected.length === 0);
 });
@@ -166,16 +245,26 @@ test('a schema refuses writes, and sets rows aside when a result needs them', as
   let checks = 0;
   const validate = (value) => {
     checks++;
-    const issues = ['n', 'm'].filter((name) => !(value[name] >= 0)).map((name) => ({ message: 'negative', path: [name] }));
+    const issues = ['n', 'm']
+      .filter((name) => !(value[name] >= 0))
+      .map((name) => ({ message: 'negative', path: [name] }));
     return issues.length > 0 ? { issues } : { value: { ...value, checked: true } };
   };
   const schema = { '~standard': { validate } };
   const raw = ben.collection('docs/typed');
-  await Promise.all(Array.from({ length: 300 }, (_, n) => raw.register(`${100 + n}`).put(n ? { n: n - 2, m: 0 } : null).acked));
+  await Promise.all(
+    Array.from(
+      { length: 300 },
+      (_, n) => raw.register(`${100 + n}`).put(n ? { n: n - 2, m: 0 } : null).acked,
+    ),
+  );
 
   const list = await ada.documents(raw.path, { schema }).loaded();
   assert.equal(ada.documents(raw.path, { schema }).live({ limit: 1 }), list.live({ limit: 1 }));
-  for (const fromNodes of [false, true]) assert.deepEqual((await list.find({ limit: 1 }, { fromNodes })).rows, [{ id: '102', n: 0, m: 0, checked: true }]);
+  for (const fromNodes of [false, true])
+    assert.deepEqual((await list.find({ limit: 1 }, { fromNodes })).rows, [
+      { id: '102', n: 0, m: 0, checked: true },
+    ]);
   assert.ok(checks < 150, `${checks} rows were checked`);
   await list.invalid.until(() => list.invalid.value.length === 2);
   await list.insert({ id: '101', n: 0, m: 0 });
@@ -184,7 +273,11 @@ test('a schema refuses writes, and sets rows aside when a result needs them', as
 
   const unread = ada.documents('app/typed', { schema, keep: false });
   await unread.update(id, { n: 1 }).acked;
-  for (const wrong of [() => list.insert({ n: 1 }), () => list.update('101', { n: add(-1) }), () => unread.update(id, { m: null })]) {
+  for (const wrong of [
+    () => list.insert({ n: 1 }),
+    () => list.update('101', { n: add(-1) }),
+    () => unread.update(id, { m: null }),
+  ]) {
     assert.throws(wrong, { code: 'invalid' });
   }
 });
@@ -196,7 +289,11 @@ test('a feed has the rows of its prefix in batches, and then only those that cha
   let heard;
   const calls = [];
   const next = () => new Promise((done) => (heard = done));
-  t.after(here.onChanges((rows, complete) => (calls.push(rows.length), complete && heard(rows)), { prefix: 'a' }));
+  t.after(
+    here.onChanges((rows, complete) => (calls.push(rows.length), complete && heard(rows)), {
+      prefix: 'a',
+    }),
+  );
   await next();
   assert.deepEqual(calls, [200, 100]);
 
@@ -209,7 +306,11 @@ test('a feed has the rows of its prefix in batches, and then only those that cha
 
 test('siblings of a field are listed, and found by each of their values', async () => {
   const [here, there] = await both('siblings', 'app');
-  await concurrently(here, () => here.update(id, { 'a.b': 1 }), () => there.update(id, { 'a.b': 2 }));
+  await concurrently(
+    here,
+    () => here.update(id, { 'a.b': 1 }),
+    () => there.update(id, { 'a.b': 2 }),
+  );
   assert.deepEqual(here.conflicts(id)['a\\.b'].toSorted(), [1, 2]);
   for (const value of [1, 2]) assert.equal(await here.count({ where: { 'a\\.b': value } }), 1);
   await here.update(id, { 'a.b': 3 });
@@ -234,9 +335,13 @@ test('a live query follows pending writes, and always equals a new one', async (
 
 test('a keyspace is paged through by collection and key', async () => {
   const shop = ada.collection('shop');
-  for (const [name, id] of ['b1', 'a2', 'a3']) await remote(ada, `shop/${name}`).insert({ id }).acked;
+  for (const [name, id] of ['b1', 'a2', 'a3'])
+    await remote(ada, `shop/${name}`).insert({ id }).acked;
   const { rows, cursor } = await shop.find({ limit: 2 });
-  assert.deepEqual([keys(rows), (await shop.find({ cursor })).rows[0].collection, await shop.count()], [['2', '3'], 'b', 3]);
+  assert.deepEqual(
+    [keys(rows), (await shop.find({ cursor })).rows[0].collection, await shop.count()],
+    [['2', '3'], 'b', 3],
+  );
   for (const wrong of [{ cursor, order: 'a' }, { cursor: '!' }, { cursor }]) {
     assert.throws(() => remote(ada, 'shop/b').live(wrong), { code: 'bad_request' });
   }
@@ -252,7 +357,8 @@ test('a document that was never read is deleted', async () => {
 
 test('`id` works in conditions and as the order, and each cursor leads back', async () => {
   const [list] = await both('ids');
-  for (const [id, n] of Object.entries({ a: 3, b: 2, c: [1, 4] })) await list.insert({ id, n }).acked;
+  for (const [id, n] of Object.entries({ a: 3, b: 2, c: [1, 4] }))
+    await list.insert({ id, n }).acked;
   const ids = (rows) => rows.map(({ id }) => id).join('');
   for (const [query, expected] of [
     [{ where: { id: { in: ['c', 'a'] } } }, 'ac'],
@@ -264,8 +370,15 @@ test('`id` works in conditions and as the order, and each cursor leads back', as
     assert.equal(ids(list.live(query).value), expected);
     for (const options of [{}, { fromNodes: true }]) {
       const { cursor } = await list.find({ ...query, limit: 1 }, options);
-      const from = async (reverse) => ids((await list.find({ ...query, cursor, reverse }, options)).rows);
-      assert.deepEqual([(await from(!query.reverse)) + (await from(query.reverse)), await list.count(query, options)], [expected, expected.length]);
+      const from = async (reverse) =>
+        ids((await list.find({ ...query, cursor, reverse }, options)).rows);
+      assert.deepEqual(
+        [
+          (await from(!query.reverse)) + (await from(query.reverse)),
+          await list.count(query, options),
+        ],
+        [expected, expected.length],
+      );
     }
   }
 });

@@ -31,10 +31,13 @@ async function all(items) {
 async function pageOf(context, path, options) {
   const page = await context.newPage();
   await page.goto(`${cluster.url(1)}/shoal/demo/blank.html`);
-  await page.evaluate(async ([nodes, path, options]) => {
-    globalThis.db = (await import('/shoal/index.js')).open({ nodes, name: path });
-    if (options) globalThis.photos = (await import('/shoal/files.js')).files(db, path, options);
-  }, [cluster.url(0), path, options]);
+  await page.evaluate(
+    async ([nodes, path, options]) => {
+      globalThis.db = (await import('/shoal/index.js')).open({ nodes, name: path });
+      if (options) globalThis.photos = (await import('/shoal/files.js')).files(db, path, options);
+    },
+    [cluster.url(0), path, options],
+  );
   return page;
 }
 
@@ -51,8 +54,12 @@ test('files of all sizes are read as they were written, and leave no key when de
   const store = server.files('docs/sizes');
   for (const size of [0, 1, CHUNK, CHUNK + 1]) {
     const bytes = randomBytes(size);
-    const info = await store.put(new File([bytes], 'é.png', { type: 'image/png' }), { prefix: 'a b/+:' });
-    assert.deepEqual(await all(store.list({ prefix: 'a b/+' })), [{ id: info.id, name: 'é.png', type: 'image/png', size }]);
+    const info = await store.put(new File([bytes], 'é.png', { type: 'image/png' }), {
+      prefix: 'a b/+:',
+    });
+    assert.deepEqual(await all(store.list({ prefix: 'a b/+' })), [
+      { id: info.id, name: 'é.png', type: 'image/png', size },
+    ]);
     assert.deepEqual(await bytesOf(await store.get(info.id)), bytes);
     await store.delete(info.id);
     await assert.rejects(store.get(info.id), { code: 'not_found' });
@@ -61,7 +68,8 @@ test('files of all sizes are read as they were written, and leave no key when de
 });
 
 test('bad input stores nothing, and a failed upload takes its chunks back', async () => {
-  for (const keyspace of ['app', 'core', 'cache']) await assert.rejects(server.files(`${keyspace}/bad`).put(randomBytes(1)), /cannot hold files/);
+  for (const keyspace of ['app', 'core', 'cache'])
+    await assert.rejects(server.files(`${keyspace}/bad`).put(randomBytes(1)), /cannot hold files/);
   const store = server.files('docs/bad');
   await assert.rejects(store.put('text'), { code: 'bad_request' });
   await assert.rejects(store.put(randomBytes(1), { prefix: '~' }), { code: 'bad_request' });
@@ -92,43 +100,76 @@ test('an upload fails with the error of its source, and can be aborted while tha
 test('a reader trusts neither the type, nor the chunks, nor the manifest', async (t) => {
   const store = server.files('docs/forged');
   for (const type of ['text/html', 'image/svg+xml', 'video/x+xml', 'image/png,text/html']) {
-    assert.equal((await store.get((await store.put(new Uint8Array(), { type })).id)).type, 'application/octet-stream');
+    assert.equal(
+      (await store.get((await store.put(new Uint8Array(), { type })).id)).type,
+      'application/octet-stream',
+    );
   }
   const { id } = await store.put(Buffer.from('abc'));
-  await server.put(`docs/forged/${(await keysOf('docs/forged')).find((key) => key.includes('~'))}`, Buffer.from('abd'));
+  await server.put(
+    `docs/forged/${(await keysOf('docs/forged')).find((key) => key.includes('~'))}`,
+    Buffer.from('abd'),
+  );
   await assert.rejects(store.get(id), { code: 'incomplete', retryable: true });
 
   const [photos] = replicaOf(t, 'docs/forged', (...all) => all[2]());
   const { value } = await server.get(`docs/forged/${stemOf(id)}`);
-  for (const forged of [{ sha256: [] }, { sha256: [createHash('sha256').update('abd').digest('hex')] }, { size: 2 }, { name: 'a.exe' }, { type: 'text/html' }]) {
+  for (const forged of [
+    { sha256: [] },
+    { sha256: [createHash('sha256').update('abd').digest('hex')] },
+    { size: 2 },
+    { name: 'a.exe' },
+    { type: 'text/html' },
+  ]) {
     await server.put(`docs/forged/${stemOf(id)}`, { ...value, ...forged });
-    for (const reader of [store, photos]) for (const method of ['get', 'info']) await assert.rejects(reader[method](id), { code: 'wrong_type' });
+    for (const reader of [store, photos])
+      for (const method of ['get', 'info'])
+        await assert.rejects(reader[method](id), { code: 'wrong_type' });
   }
 });
 
 test('a put that is forbidden succeeds only if its own bytes are stored', async () => {
-  const refusing = (isSent) => through(async (url, options) => (options.method === 'PUT' ? (isSent && (await fetch(url, options)), problem('forbidden')) : fetch(url, options)));
+  const refusing = (isSent) =>
+    through(async (url, options) =>
+      options.method === 'PUT'
+        ? (isSent && (await fetch(url, options)), problem('forbidden'))
+        : fetch(url, options),
+    );
   await refusing(true).files('docs/created').put(randomBytes(1));
-  await assert.rejects(refusing(false).files('docs/created').put(randomBytes(1)), { code: 'forbidden' });
+  await assert.rejects(refusing(false).files('docs/created').put(randomBytes(1)), {
+    code: 'forbidden',
+  });
 });
 
 test('an upload fails if another user has created a manifest for its chunks', async () => {
   for (const forged of [{ size: 0, sha256: [] }, { sha256: ['0'.repeat(64)] }, { name: 'a.exe' }]) {
     const overtaken = through(async (url, options) => {
       if (options.method !== 'PUT' || String(url).includes('~')) return fetch(url, options);
-      await fetch(url, { ...options, body: JSON.stringify({ ...JSON.parse(options.body), ...forged }) });
+      await fetch(url, {
+        ...options,
+        body: JSON.stringify({ ...JSON.parse(options.body), ...forged }),
+      });
       return problem('forbidden');
     });
-    await assert.rejects(overtaken.files('docs/overtaken').put(randomBytes(1)), { code: 'forbidden' });
+    await assert.rejects(overtaken.files('docs/overtaken').put(randomBytes(1)), {
+      code: 'forbidden',
+    });
   }
 });
 
 test('a sweep deletes only old chunks that no manifest names', async () => {
-  const { rows, files, swept } = JSON.parse(readFileSync(new URL('../../../client-py/tests/files.json', import.meta.url)));
+  const { rows, files, swept } = JSON.parse(
+    readFileSync(new URL('../../../client-py/tests/files.json', import.meta.url)),
+  );
   const running = `${'f'.repeat(32)}~${(Date.now() - 6 * DAY_MS).toString(16).padStart(12, '0')}00000000~0000`;
-  const long = Array.from({ length: 20 }, (_, index) => `${'0'.repeat(32)}~${'0'.repeat(20)}~${1000 + index}`);
-  for (const key of [running, ...long, ...swept]) await server.put(`docs/swept/${key}`, Buffer.from('x'));
-  for (const [key, value] of Object.entries(rows)) await server.put(`docs/swept/${key}`, typeof value === 'string' ? Buffer.from(value) : value);
+  const long = Array.from(
+    { length: 20 },
+    (_, index) => `${'0'.repeat(32)}~${'0'.repeat(20)}~${1000 + index}`,
+  );
+  for (const key of [running, ...long, ...swept])
+    await server.put(`docs/swept/${key}`, Buffer.from('x'));
+  for (const [key, value] of Object.entries(rows))
+    await server.put(`docs/swept/${key}`, typeof value === 'string' ? Buffer.from(value) : value);
 
   assert.equal(await server.files('docs/swept').sweep(), long.length + swept.length);
   assert.deepEqual(await keysOf('docs/swept'), [...Object.keys(rows), running].sort());
@@ -137,12 +178,17 @@ test('a sweep deletes only old chunks that no manifest names', async () => {
 
 test('a refused upload stays until it is retried, and holds up no other', async (t) => {
   let isFull = true;
-  const [photos, db] = replicaOf(t, 'docs/refused', (path, _, send) => (isFull && path.endsWith('~0001') ? problem('quota_exceeded') : send()));
+  const [photos, db] = replicaOf(t, 'docs/refused', (path, _, send) =>
+    isFull && path.endsWith('~0001') ? problem('quota_exceeded') : send(),
+  );
   const large = await photos.put(new Blob([randomBytes(CHUNK + 1)]));
   const small = await photos.put(new Blob(['x']));
   await assert.rejects(photos.uploaded(large.id), { code: 'quota_exceeded' });
   await photos.uploaded(small.id);
-  assert.deepEqual([photos.uploads.value.map(({ id }) => id), (await keysOf('docs/refused')).length], [[large.id], 2]);
+  assert.deepEqual(
+    [photos.uploads.value.map(({ id }) => id), (await keysOf('docs/refused')).length],
+    [[large.id], 2],
+  );
   await assert.rejects(db.logout(), { code: 'pending' });
 
   isFull = false;
@@ -156,9 +202,14 @@ test('an upload begins again if it is too old or has lost a chunk, and ends if i
   let meddle;
   const [photos] = replicaOf(t, 'docs/again', async (path, { method }, send) => {
     const response = await send();
-    if (method === 'PUT' && path.endsWith('~0000')) await meddle?.(photos.uploads.value[0].id, ++begun);
+    if (method === 'PUT' && path.endsWith('~0000'))
+      await meddle?.(photos.uploads.value[0].id, ++begun);
     const isFirst = path.includes('keyspaces') && begun === 0;
-    return isFirst ? new Response(response.body, { headers: { date: new Date(Date.now() - 4 * DAY_MS).toUTCString() } }) : response;
+    return isFirst
+      ? new Response(response.body, {
+          headers: { date: new Date(Date.now() - 4 * DAY_MS).toUTCString() },
+        })
+      : response;
   });
   meddle = (id, count) => count === 2 && server.files('docs/again').delete(id);
   const { id } = await photos.put(new Blob(['abc']));
@@ -174,10 +225,20 @@ test('an upload begins again if it is too old or has lost a chunk, and ends if i
 
 test('the cache drops the file that was used least recently', async (t) => {
   const fetched = [];
-  const [photos] = replicaOf(t, 'docs/cached', (path, _, send) => (fetched.push(path.split('/').at(-1)), send()), { cacheBytes: 50_000 });
-  const [a, b, c] = await Promise.all([1, 2, 3].map(async () => (await server.files('docs/cached').put(randomBytes(20_000))).id));
+  const [photos] = replicaOf(
+    t,
+    'docs/cached',
+    (path, _, send) => (fetched.push(path.split('/').at(-1)), send()),
+    { cacheBytes: 50_000 },
+  );
+  const [a, b, c] = await Promise.all(
+    [1, 2, 3].map(async () => (await server.files('docs/cached').put(randomBytes(20_000))).id),
+  );
   for (const id of [a, b, a, c, a, b]) await Promise.all([photos.get(id), photos.get(id)]);
-  assert.deepEqual(fetched.filter((key) => [a, b, c].map(stemOf).includes(key)), [a, b, c, b].map(stemOf));
+  assert.deepEqual(
+    fetched.filter((key) => [a, b, c].map(stemOf).includes(key)),
+    [a, b, c, b].map(stemOf),
+  );
 });
 
 test('a large file shows at once, delays no write, resumes in the next page, and reaches another device whole', async (t) => {
@@ -185,14 +246,18 @@ test('a large file shows at once, delays no write, resumes in the next page, and
   let page = await pageOf(context, 'docs/large', {});
   const [id, hash] = await page.evaluate(async (size) => {
     const real = fetch;
-    globalThis.fetch = (url, options) => (`${url}`.includes('~0002') ? new Promise(() => {}) : real(url, options));
+    globalThis.fetch = (url, options) =>
+      `${url}`.includes('~0002') ? new Promise(() => {}) : real(url, options);
     const bytes = new Uint8Array(size);
     for (let at = 0; at < size; at += 65536) crypto.getRandomValues(bytes.subarray(at, at + 65536));
     const { id } = await photos.put(new Blob([bytes], { type: 'image/jpeg' }));
     (globalThis.photo = photos.live(id)).subscribe(() => {});
     return [id, [...new Uint8Array(await crypto.subtle.digest('SHA-256', bytes))]];
   }, LARGE_BYTES);
-  await until(page, () => [photo.value.state, photos.uploads.value[0].sentBytes], ['ready', 2 * CHUNK]);
+  await until(page, () => [photo.value.state, photos.uploads.value[0].sentBytes], [
+    'ready',
+    2 * CHUNK,
+  ]);
   await page.evaluate(() => db.collection('app/list').counter('notes').add(1).acked);
 
   const live = replicaOf(t, 'docs/large', (...all) => all[2]())[0].live(id);
@@ -209,14 +274,26 @@ test('a large file shows at once, delays no write, resumes in the next page, and
 
   await live.until(() => live.value.state === 'ready');
   const { url } = live.value;
-  assert.deepEqual([...createHash('sha256').update(await bytesOf(await fetch(url))).digest()], hash);
+  assert.deepEqual(
+    [
+      ...createHash('sha256')
+        .update(await bytesOf(await fetch(url)))
+        .digest(),
+    ],
+    hash,
+  );
   stop();
   await assert.rejects(fetch(url));
 
   await page.evaluate((id) => photos.delete(id).then(() => photos.deleted(id)), id);
   assert.deepEqual(await keysOf('docs/large'), []);
   await context.setOffline(true);
-  assert.equal(await page.evaluate(async () => (await photos.get((await photos.put(new Blob(['offline']))).id)).text()), 'offline');
+  assert.equal(
+    await page.evaluate(async () =>
+      (await photos.get((await photos.put(new Blob(['offline']))).id)).text(),
+    ),
+    'offline',
+  );
   await plain.evaluate(() => db.logout({ force: true }));
   assert.deepEqual(await plain.evaluate(() => indexedDB.databases()), []);
 });

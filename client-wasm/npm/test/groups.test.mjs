@@ -9,7 +9,9 @@ import { open } from 'shoal-client';
 import { open as start, until } from './cluster.mjs';
 
 const directory = mkdtempSync(join(tmpdir(), 'shoal-policy-'));
-writeFileSync(join(directory, 'policy.toml'), `
+writeFileSync(
+  join(directory, 'policy.toml'),
+  `
 [issuer.main]
 url = "https://id.example.com/"
 audience = "test"
@@ -19,7 +21,8 @@ create = { project = 10 }
 public = ["read:docs/project:{group}"]
 editor = ["write:docs/project:{group}"]
 admin = ["editor"]
-`);
+`,
+);
 const { cluster, device } = await start('--policy', join(directory, 'policy.toml'));
 after(() => rmSync(directory, { recursive: true }));
 
@@ -58,22 +61,33 @@ test('an invitation opens a collection in all tabs, and the user and the groups 
   const tab = async () => {
     const page = await context.newPage();
     await page.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
-    await page.evaluate(async ([token, id]) => {
-      globalThis.db = (await import('/shoal/index.js')).open({ token });
-      globalThis.issues = db.documents(`docs/project:${id}`);
-    }, [token, id]);
+    await page.evaluate(
+      async ([token, id]) => {
+        globalThis.db = (await import('/shoal/index.js')).open({ token });
+        globalThis.issues = db.documents(`docs/project:${id}`);
+      },
+      [token, id],
+    );
     return page;
   };
-  const seen = () => [issues.state, db.groups.mine.value?.length, issues.live().value.length, db.outbox.rejected.length];
+  const seen = () => [
+    issues.state,
+    db.groups.mine.value?.length,
+    issues.live().value.length,
+    db.outbox.rejected.length,
+  ];
   const tabs = [await tab(), await tab()];
   await tabs[0].evaluate(() => issues.insert({ title: 'early' }));
   for (const page of tabs) await until(page, seen, ['forbidden', 0, 0, 1]);
 
   await ada.groups.withdraw(id, (await ada.groups.invite(id, { role: 'admin' })).id);
-  await tabs[1].evaluate(async ({ code }) => {
-    await db.groups.accept(code);
-    await db.outbox.retry(db.outbox.rejected[0].id).acked;
-  }, await ada.groups.invite(id, { role: 'editor' }));
+  await tabs[1].evaluate(
+    async ({ code }) => {
+      await db.groups.accept(code);
+      await db.outbox.retry(db.outbox.rejected[0].id).acked;
+    },
+    await ada.groups.invite(id, { role: 'editor' }),
+  );
   for (const page of tabs) await until(page, seen, ['live', 1, 1, 0]);
   await tabs[0].evaluate(() => issues.insert({ title: 'stored after all rows' }).acked);
   for (const page of tabs) await page.close();

@@ -22,10 +22,18 @@ class SharedStore extends MemoryStore {
   #records = new Map();
   #inbox = new Map();
   #last = 0;
-  async term() { return 0; }
-  async records() { return [...this.#records.values()].filter(([, , value]) => value); }
-  async post(record, key = ++this.#last) { record ? this.#inbox.set(key, record) : this.#inbox.delete(key); }
-  async posted(after) { return [...this.#inbox].filter(([key]) => key > after); }
+  async term() {
+    return 0;
+  }
+  async records() {
+    return [...this.#records.values()].filter(([, , value]) => value);
+  }
+  async post(record, key = ++this.#last) {
+    record ? this.#inbox.set(key, record) : this.#inbox.delete(key);
+  }
+  async posted(after) {
+    return [...this.#inbox].filter(([key]) => key > after);
+  }
   async commit(_, records, taken) {
     for (const record of records) this.#records.set(String(record.slice(0, 2)), record);
     for (const key of taken) this.#inbox.delete(key);
@@ -36,9 +44,14 @@ const queues = new Map();
 async function request(name, { ifAvailable, mode }, hold) {
   if (mode === 'shared') return hold({});
   if (ifAvailable && queues.has(name)) return hold(null);
-  queues.set(name, Promise.resolve(queues.get(name)).then(() => hold({})));
+  queues.set(
+    name,
+    Promise.resolve(queues.get(name)).then(() => hold({})),
+  );
 }
-Object.defineProperty(globalThis, 'navigator', { value: { locks: { request, query: async () => ({ held: [] }) } } });
+Object.defineProperty(globalThis, 'navigator', {
+  value: { locks: { request, query: async () => ({ held: [] }) } },
+});
 
 let isLost;
 globalThis.BroadcastChannel = class extends BroadcastChannel {
@@ -96,7 +109,9 @@ test('a failed read of the inbox is reported and repeated', async (t) => {
 
 test('a retry that waits for its keyspace does not fail when another tab begins to lead', async (t) => {
   const { store, leader, other } = await twoTabs(t);
-  await assert.rejects(other.collection('late/list', { keep: false }).counter('count').add(1).acked);
+  await assert.rejects(
+    other.collection('late/list', { keep: false }).counter('count').add(1).acked,
+  );
   for (const shoal of [other, leader]) shoal.close();
   await cluster.run(['keyspace', 'create', 'late', '--conflict', 'siblings']);
 
@@ -109,13 +124,20 @@ test('a retry that waits for its keyspace does not fail when another tab begins 
   await offline.until(() => offline.status.pending === 1);
   offline.close();
   await retry.acked;
-  assert.deepEqual([await cluster.run(['counter', 'get', 'late/list/count']), await store.posted(0)], ['1', []]);
+  assert.deepEqual(
+    [await cluster.run(['counter', 'get', 'late/list/count']), await store.posted(0)],
+    ['1', []],
+  );
 });
 
 test('text that is typed without a connection shows in other tabs, and outlives them', async (t) => {
   const { store, leader, other } = await twoTabs(t);
   const edit = (options) => {
-    const shoal = new Shoal('typing', { urls, webSocket, token: async () => {}, ...options }, store);
+    const shoal = new Shoal(
+      'typing',
+      { urls, webSocket, token: async () => {}, ...options },
+      store,
+    );
     t.after(() => shoal.close());
     const provider = new ShoalProvider(shoal.collection('app/known'), 'a', new Y.Doc());
     return { shoal, provider, text: provider.doc.getText() };

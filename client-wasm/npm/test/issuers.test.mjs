@@ -32,7 +32,13 @@ async function certificate(name) {
   const key = join(directory, `${name}.key`);
   const cert = join(directory, `${name}.pem`);
   const extensions = '-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE';
-  await run('openssl', [...`req -x509 -newkey ed25519 -nodes -subj /CN=${name} ${extensions}`.split(' '), '-keyout', key, '-out', cert]);
+  await run('openssl', [
+    ...`req -x509 -newkey ed25519 -nodes -subj /CN=${name} ${extensions}`.split(' '),
+    '-keyout',
+    key,
+    '-out',
+    cert,
+  ]);
   return { key: readFileSync(key), cert: readFileSync(cert) };
 }
 
@@ -51,9 +57,15 @@ const fakes = {
   main: { keys: [rsa.jwk, ec.jwk, short.jwk, { ...rsa.jwk, kid: 'enc', use: 'enc' }] },
   other: { keys: [foreign.jwk] },
   slow: { keys: (response) => response.write('{'), warning: 'within 5 s' },
-  huge: { keys: (response) => response.end(JSON.stringify({ keys: [ec.jwk] }).padEnd(300_000)), warning: 'larger than 256 KiB' },
+  huge: {
+    keys: (response) => response.end(JSON.stringify({ keys: [ec.jwk] }).padEnd(300_000)),
+    warning: 'larger than 256 KiB',
+  },
   html: { keys: (response) => response.end('<html>'), warning: 'not JSON' },
-  moved: { keys: (response) => response.writeHead(302, { location: '/main/jwks' }).end(), warning: '302' },
+  moved: {
+    keys: (response) => response.writeHead(302, { location: '/main/jwks' }).end(),
+    warning: '302',
+  },
   plain: { metadata: { jwks_uri: 'http://keys.invalid/' }, warning: 'not HTTPS' },
   mixed: { metadata: { issuer: 'https://id.invalid' }, warning: 'must be exactly' },
   untrusted: { warning: 'certificate' },
@@ -69,7 +81,8 @@ const fetchesOf = (name) => fetched.filter((path) => path === `/${name}/jwks`).l
 function serve({ url: path }, response) {
   fetched.push(path);
   const { url, metadata, keys = [ec.jwk] } = fakes[path.split('/')[1]] ?? {};
-  if (!path.endsWith('/jwks')) return response.end(JSON.stringify({ issuer: url, jwks_uri: `${url}jwks`, ...metadata }));
+  if (!path.endsWith('/jwks'))
+    return response.end(JSON.stringify({ issuer: url, jwks_uri: `${url}jwks`, ...metadata }));
   Array.isArray(keys) ? response.end(JSON.stringify({ keys })) : keys(response);
 }
 const origin = await listen(createServer(serve));
@@ -81,15 +94,31 @@ for (const [name, fake] of Object.entries(fakes)) {
 const real = { server: createServer(), alg: 'RS256' };
 real.url = await listen(real.server);
 const provider = new Provider(real.url, {
-  clients: [{ client_id: 'tracker', token_endpoint_auth_method: 'none', redirect_uris: ['http://localhost:5173/'] }],
-  jwks: { keys: [rsa, ec, ed].map(({ privateKey, kid }) => ({ ...privateKey.export({ format: 'jwk' }), kid })) },
+  clients: [
+    {
+      client_id: 'tracker',
+      token_endpoint_auth_method: 'none',
+      redirect_uris: ['http://localhost:5173/'],
+    },
+  ],
+  jwks: {
+    keys: [rsa, ec, ed].map(({ privateKey, kid }) => ({
+      ...privateKey.export({ format: 'jwk' }),
+      kid,
+    })),
+  },
   cookies: { keys: ['test'] },
   findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub }) }),
   features: {
     resourceIndicators: {
       defaultResource: () => 'urn:shoal',
       useGrantedResource: () => true,
-      getResourceServerInfo: () => ({ scope: '', audience: 'tracker', accessTokenFormat: 'jwt', jwt: { sign: { alg: real.alg } } }),
+      getResourceServerInfo: () => ({
+        scope: '',
+        audience: 'tracker',
+        accessTokenFormat: 'jwt',
+        jwt: { sign: { alg: real.alg } },
+      }),
     },
   },
 });
@@ -98,15 +127,32 @@ real.server.on('request', provider.callback());
 process.env.SSL_CERT_FILE = join(directory, 'private.pem');
 const cluster = await Cluster.start('--auth', 'on', '--nodes', '1', '--processors', '2');
 after(() => cluster.stop());
-const section = ([name, { url }]) => `[issuer.${name}]\nurl = "${url}"\naudience = "tracker"\ngrants = ["write:docs/user:{user}"]\n`;
-writeFileSync(join(cluster.directory, 'policy.toml'), Object.entries({ ...fakes, real }).map(section).join(''));
+const section = ([name, { url }]) =>
+  `[issuer.${name}]\nurl = "${url}"\naudience = "tracker"\ngrants = ["write:docs/user:{user}"]\n`;
+writeFileSync(
+  join(cluster.directory, 'policy.toml'),
+  Object.entries({ ...fakes, real })
+    .map(section)
+    .join(''),
+);
 await cluster.run(['policy', 'apply', 'policy.toml']);
 
 const now = () => Math.floor(Date.now() / 1000);
-const claimsOf = (name, claims) => ({ iss: fakes[name].url, sub: 'auth0|123', aud: 'tracker', iat: now() - 3600, exp: now() + 3600, ...claims });
-const forge = (name, { alg, kid, privateKey } = ec, claims, header) => new SignJWT(claimsOf(name, claims)).setProtectedHeader({ alg, kid, ...header }).sign(privateKey);
+const claimsOf = (name, claims) => ({
+  iss: fakes[name].url,
+  sub: 'auth0|123',
+  aud: 'tracker',
+  iat: now() - 3600,
+  exp: now() + 3600,
+  ...claims,
+});
+const forge = (name, { alg, kid, privateKey } = ec, claims, header) =>
+  new SignJWT(claimsOf(name, claims)).setProtectedHeader({ alg, kid, ...header }).sign(privateKey);
 const me = async (token) => request(cluster.url(), '/v1/me', await token);
-const warned = (name, text) => eventually(async () => (await cluster.run(['--json', 'status'])).match(`keys of ${fakes[name].url}[^"]*${text}`));
+const warned = (name, text) =>
+  eventually(async () =>
+    (await cluster.run(['--json', 'status'])).match(`keys of ${fakes[name].url}[^"]*${text}`),
+  );
 
 // Waits for the keys of a valid token, and returns its user.
 const userOf = (token) =>
@@ -130,7 +176,10 @@ function client(t, token) {
 test('access tokens and ID tokens of a real provider name one user, with each algorithm', async () => {
   const users = new Set();
   for (real.alg of ['RS256', 'ES256', 'EdDSA']) {
-    const tokens = await codeFlow(real.url, [{ prompt: 'login', login: 'auth0|123' }, { prompt: 'consent' }]);
+    const tokens = await codeFlow(real.url, [
+      { prompt: 'login', login: 'auth0|123' },
+      { prompt: 'consent' },
+    ]);
     assert.equal(decodeProtectedHeader(tokens.access_token).alg, real.alg);
     users.add(await userOf(tokens.access_token)).add(await userOf(tokens.id_token));
   }
@@ -138,7 +187,8 @@ test('access tokens and ID tokens of a real provider name one user, with each al
   assert.match([...users].join(), /^[0-9a-f]{32}$/);
 });
 
-test('a provider can have a private CA, and a token needs no `kid` for its only key', () => userOf(forge('private', { ...ec, kid: undefined })));
+test('a provider can have a private CA, and a token needs no `kid` for its only key', () =>
+  userOf(forge('private', { ...ec, kid: undefined })));
 
 test('attack 1: other algorithms, own or weak keys and logout tokens are refused', async () => {
   await userOf(forge('main', rsa));
@@ -149,14 +199,23 @@ test('attack 1: other algorithms, own or weak keys and logout tokens are refused
   fakes.other.fetches = fetchesOf('other');
 
   await refused(new UnsecuredJWT(claimsOf('other')).encode(), 'not signed with');
-  await refused(forge('other', { alg: 'HS256', kid: 'rsa', privateKey: secret }), 'not signed with');
+  await refused(
+    forge('other', { alg: 'HS256', kid: 'rsa', privateKey: secret }),
+    'not signed with',
+  );
   await refused(forge('other', ed, {}, { jku: `${origin}/attacker/jwks` }), 'own key');
   await refused(forge('other', ed, {}, { jwk: ed.jwk }), 'own key');
   await refused(forge('main', ec, {}, { kid: 'rsa' }), 'not that of its key');
-  await refused(`${message}.${sign('sha256', Buffer.from(message), short.privateKey).toString('base64url')}`, '2,048');
+  await refused(
+    `${message}.${sign('sha256', Buffer.from(message), short.privateKey).toString('base64url')}`,
+    '2,048',
+  );
   await refused(forge('main', rsa, {}, { kid: 'enc' }), 'not for signatures');
   await refused(forge('other', rsa, {}, { typ: 'logout+jwt' }), 'neither');
-  await refused(forge('other', rsa, { events: { 'http://schemas.openid.net/event/backchannel-logout': {} } }), 'neither');
+  await refused(
+    forge('other', rsa, { events: { 'http://schemas.openid.net/event/backchannel-logout': {} } }),
+    'neither',
+  );
   await refused(forge('other', ed, { exp: now() - 60 }), 'expired');
   await refused(forge('main', ed, { iss: `${origin}/attacker/` }), '`iss`');
 });
@@ -171,20 +230,28 @@ test('attack 2: a token counts only for its audience and its issuer, and brings 
   await refused(forge('main', ec, { iss: fakes.main.url.slice(0, -1) }), '`iss`');
 
   const greedy = await forge('main', ec, { grants: ['admin:*'] });
-  const read = async (owner) => (await request(cluster.url(), `/v1/data/docs/user:${owner}/absent`, greedy)).status;
+  const read = async (owner) =>
+    (await request(cluster.url(), `/v1/data/docs/user:${owner}/absent`, greedy)).status;
   assert.deepEqual([await read(user), await read(namesake)], [404, 403]);
 });
 
 test('commands explain a refusal, and the development login replaces no real issuer', async () => {
   const shoal = (...args) => run(PROGRAM, args, { cwd: cluster.directory });
-  await assert.rejects(shoal('policy', 'check', await forge('main', ec, { aud: 'shop' }), 'docs'), { stderr: /`aud` does not name `tracker`/ });
-  await assert.rejects(shoal('dev', 'login', '--policy', 'policy.toml'), { stderr: /users of this cluster log in at/ });
+  await assert.rejects(shoal('policy', 'check', await forge('main', ec, { aud: 'shop' }), 'docs'), {
+    stderr: /`aud` does not name `tracker`/,
+  });
+  await assert.rejects(shoal('dev', 'login', '--policy', 'policy.toml'), {
+    stderr: /users of this cluster log in at/,
+  });
 });
 
 test('a token of nearly 8 KiB works over HTTP, QUIC and WebSockets', async (t) => {
   const token = await forge('main', rsa, { groups: 'a'.repeat(5600) });
   const place = `docs/user:${await userOf(token)}`;
-  await run(PROGRAM, ['scan', place], { cwd: cluster.directory, env: { ...process.env, SHOAL_TOKEN: token } });
+  await run(PROGRAM, ['scan', place], {
+    cwd: cluster.directory,
+    env: { ...process.env, SHOAL_TOKEN: token },
+  });
   await client(t, token).documents(place).loaded();
 });
 
@@ -204,8 +271,10 @@ test('attack 4: a flood of key ids and signatures causes one fetch in 10 s, and 
   await userOf(forge('flooded'));
   const before = fetchesOf('flooded');
   const began = performance.now();
-  for (let kid = 0; kid < 100; kid++) await refused(forge('flooded', ec, {}, { kid: String(kid) }), 'not among');
-  for (let sub = 0; sub < 100; sub++) await refused(forge('flooded', foreign, { sub: String(sub) }), 'signature is wrong');
+  for (let kid = 0; kid < 100; kid++)
+    await refused(forge('flooded', ec, {}, { kid: String(kid) }), 'not among');
+  for (let sub = 0; sub < 100; sub++)
+    await refused(forge('flooded', foreign, { sub: String(sub) }), 'signature is wrong');
   assert.equal((await me(forge('flooded', ec, { sub: 'new' }))).status, 200);
   await eventually(() => fetchesOf('flooded') > before);
   assert.ok(fetchesOf('flooded') - before <= 2 + (performance.now() - began) / 10_000);
@@ -228,20 +297,33 @@ test('attack 5: a new key needs no new login under the same `kid`, or without on
     ['replaced', [foreign.jwk], foreign],
     ['flooded', [{ ...ed.jwk, kid: 'ec' }], { ...ed, kid: 'ec' }],
     ['repaired', [rsa.jwk], rsa],
-    ['private', [ec.jwk, foreign.jwk, { ...ed.jwk, kid: undefined }], { ...foreign, kid: undefined }, foreign, ec, ed],
+    [
+      'private',
+      [ec.jwk, foreign.jwk, { ...ed.jwk, kid: undefined }],
+      { ...foreign, kid: undefined },
+      foreign,
+      ec,
+      ed,
+    ],
   ];
-  await Promise.all(rotations.map(async ([name, keys, ...signers]) => {
-    const user = await userOf(forge(name));
-    fakes[name].keys = keys;
-    for (const signer of signers) assert.equal(await userOf(forge(name, signer, { iat: now() })), user, name);
-  }));
+  await Promise.all(
+    rotations.map(async ([name, keys, ...signers]) => {
+      const user = await userOf(forge(name));
+      fakes[name].keys = keys;
+      for (const signer of signers)
+        assert.equal(await userOf(forge(name, signer, { iat: now() })), user, name);
+    }),
+  );
 });
 
 // This comes late, because the tests above have waited for longer than the pause between two fetches.
 test('attack 1: tokens that no key could make valid have caused no fetch', () => {
   const planned = Math.floor(process.uptime() / 600);
   assert.ok(fetchesOf('other') - (fakes.other.fetches ?? Infinity) <= planned);
-  assert.deepEqual(fetched.filter((path) => path.includes('attacker')), []);
+  assert.deepEqual(
+    fetched.filter((path) => path.includes('attacker')),
+    [],
+  );
 });
 
 test('attack 4: known keys work after a restart during an outage', async () => {

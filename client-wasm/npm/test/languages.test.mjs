@@ -61,16 +61,25 @@ const WRITERS = {
     await run('set', 'add', `app/${name}/tags`, 'a');
     await run('set', 'add', `app/${name}/tags`, '--int', '7');
     await run('flag', 'enable', `app/${name}/on`);
-    const milk = { collection: name, key: 'milk', type: 'map', value: {
-      wanted: { type: 'counter', value: 2 }, brand: { values: [{ json: 'A' }] }, organic: { type: 'flag', value: true },
-    } };
+    const milk = {
+      collection: name,
+      key: 'milk',
+      type: 'map',
+      value: {
+        wanted: { type: 'counter', value: 2 },
+        brand: { values: [{ json: 'A' }] },
+        organic: { type: 'flag', value: true },
+      },
+    };
     await cluster.run(['import', 'app', '-'], JSON.stringify(milk));
   },
 
   async http(name) {
     const call = async (method, key, body, headers = {}) => {
       const response = await fetch(`${cluster.url(2)}/v1/data/app/${name}/${key}`, {
-        method, body: JSON.stringify(body), headers: { 'content-type': 'application/json', ...headers },
+        method,
+        body: JSON.stringify(body),
+        headers: { 'content-type': 'application/json', ...headers },
       });
       assert.equal(response.status, 200, await response.text());
     };
@@ -88,10 +97,12 @@ const WRITERS = {
 const plain = ({ type, values, value }) => {
   if (type === 'register') return values[0].json;
   if (type === 'set') return value.json.map(String).sort();
-  if (type === 'map') return Object.fromEntries(Object.entries(value).map(([field, inner]) => [field, plain(inner)]));
+  if (type === 'map')
+    return Object.fromEntries(Object.entries(value).map(([field, inner]) => [field, plain(inner)]));
   return value;
 };
-const everything = (records) => Object.fromEntries(records.map((record) => [record.key, plain(record)]));
+const everything = (records) =>
+  Object.fromEntries(records.map((record) => [record.key, plain(record)]));
 
 const READERS = {
   rust: (name) => fixture('read', name),
@@ -122,6 +133,7 @@ for (const [writer, write] of Object.entries(WRITERS)) {
   test(`data written by ${writer} is the same for all clients`, async () => {
     const name = `by-${writer.replace(' ', '-')}`;
     await write(name);
-    for (const [reader, read] of Object.entries(READERS)) assert.deepEqual(await read(name), WANTED, reader);
+    for (const [reader, read] of Object.entries(READERS))
+      assert.deepEqual(await read(name), WANTED, reader);
   });
 }

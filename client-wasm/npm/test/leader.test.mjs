@@ -12,15 +12,39 @@ function start(t, token, { store = new MemoryStore(), tell = () => {} } = {}) {
   let now = 0;
   t.mock.method(performance, 'now', () => now);
   t.mock.timers.enable({ apis: ['setTimeout'] });
-  const nodes = ['n1', 'n2'].map((name) => ({ name, alive: name === 'n1', websocket: [`ws://${name}`], webtransport: [] }));
+  const nodes = ['n1', 'n2'].map((name) => ({
+    name,
+    alive: name === 'n1',
+    websocket: [`ws://${name}`],
+    webtransport: [],
+  }));
   t.mock.method(globalThis, 'fetch', async () => ({ ok: true, json: () => ({ nodes }) }));
   t.mock.method(globalThis, 'setInterval', () => {});
   class webSocket {
-    set onopen(open) { open(); }
+    set onopen(open) {
+      open();
+    }
     close() {}
   }
-  const engine = { tick: () => [], closed: () => [], opened: () => [['welcomed']], wait() {}, keyspaces: () => '[]', lookUp: () => [], time: () => 0, pending: () => 0, failed: () => 0, rejected: () => ['[]'] };
-  const leader = new Leader(engine, store, { nodes }, { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) }, { number: 0, tell, post: (write) => store.post({ write }) });
+  const engine = {
+    tick: () => [],
+    closed: () => [],
+    opened: () => [['welcomed']],
+    wait() {},
+    keyspaces: () => '[]',
+    lookUp: () => [],
+    time: () => 0,
+    pending: () => 0,
+    failed: () => 0,
+    rejected: () => ['[]'],
+  };
+  const leader = new Leader(
+    engine,
+    store,
+    { nodes },
+    { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) },
+    { number: 0, tell, post: (write) => store.post({ write }) },
+  );
   leader.start();
   t.after(() => leader.stop());
   const pass = async (seconds) => {
@@ -46,7 +70,9 @@ test('a token is renewed by the time of the cluster', async (t) => {
 });
 
 test('the account of an issuer is never anonymous', async () => {
-  await assert.rejects(tokensOf({ iss: 'https://id.example.com', sub: 'ada' })(), { code: 'unauthenticated' });
+  await assert.rejects(tokensOf({ iss: 'https://id.example.com', sub: 'ada' })(), {
+    code: 'unauthenticated',
+  });
 });
 
 test('a request for a token that never ends is reported and repeated', async (t) => {
@@ -59,8 +85,16 @@ test('a request for a token that never ends is reported and repeated', async (t)
 });
 
 for (const [what, node, fail] of [
-  ['is cut off', 'n2', (leader) => leader.subscription('app', 'c', 'unavailable', 'too few replicas')],
-  ['has too many watches', 'n2', (leader) => leader.subscription('app', 'c', 'limit', 'limit `watches` exceeded: 2001')],
+  [
+    'is cut off',
+    'n2',
+    (leader) => leader.subscription('app', 'c', 'unavailable', 'too few replicas'),
+  ],
+  [
+    'has too many watches',
+    'n2',
+    (leader) => leader.subscription('app', 'c', 'limit', 'limit `watches` exceeded: 2001'),
+  ],
   ['takes no writes', 'n2', (leader) => leader.delayed('unavailable', 'too few replicas')],
   ['forbids a watch', 'n1', (leader) => leader.subscription('app', 'c', 'forbidden', 'no grant')],
 ]) {
@@ -88,10 +122,19 @@ test('a refused write of another tab is listed, and a refused retry leaves the i
   await pass(1);
   engine.write = (id) => [['resolved', id, 'failed', 'not_taken']];
   engine.retry = (_, id) => engine.write(id);
-  t.mock.method(MemoryStore.prototype, 'posted', async () => [[7, { write: { id: 1 } }], [8, { write: { id: 2, what: 'retry' } }]]);
+  t.mock.method(MemoryStore.prototype, 'posted', async () => [
+    [7, { write: { id: 1 } }],
+    [8, { write: { id: 2, what: 'retry' } }],
+  ]);
   const post = t.mock.method(MemoryStore.prototype, 'post');
   await leader.receive({ type: 'inbox' });
-  assert.deepEqual(post.mock.calls.map(({ arguments: [record, key] }) => [record && record.failure.code, key]), [['not_taken', 7], [false, 8]]);
+  assert.deepEqual(
+    post.mock.calls.map(({ arguments: [record, key] }) => [record && record.failure.code, key]),
+    [
+      ['not_taken', 7],
+      [false, 8],
+    ],
+  );
 });
 
 test('a write does not pass an earlier one in an inbox that could not be read', async (t) => {
@@ -107,15 +150,24 @@ test('a write does not pass an earlier one in an inbox that could not be read', 
 });
 
 // Another tab holds every lock.
-Object.defineProperty(globalThis, 'navigator', { value: { locks: { request: async (_, { ifAvailable }, take) => ifAvailable && take(null) } } });
+Object.defineProperty(globalThis, 'navigator', {
+  value: { locks: { request: async (_, { ifAvailable }, take) => ifAvailable && take(null) } },
+});
 
 test('a leading tab is replaced as fast as the first one, if the others stood still long ago', async (t) => {
   let term = 0;
   let ping;
   let channel;
   t.mock.method(globalThis, 'setInterval', (run) => void (ping = run));
-  globalThis.BroadcastChannel = function () { return (channel = { postMessage() {} }); };
-  await new Tabs('tabs', { isLasting: true, term: async () => term, endTerm: async () => term++ }, null, () => {}).start();
+  globalThis.BroadcastChannel = function () {
+    return (channel = { postMessage() {} });
+  };
+  await new Tabs(
+    'tabs',
+    { isLasting: true, term: async () => term, endTerm: async () => term++ },
+    null,
+    () => {},
+  ).start();
   const standStill = async () => {
     let pings = 0;
     for (const before = term; term === before; pings++) await ping();
@@ -134,7 +186,14 @@ test('a leading tab is replaced as fast as the first one, if the others stood st
 test('a new tab does not wait for ever for a store that another one blocks', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const result = { transaction: () => ({ objectStore: () => ({ count() {} }) }) };
-  globalThis.indexedDB = { open: () => ({ result, set onsuccess(done) { done(); } }) };
+  globalThis.indexedDB = {
+    open: () => ({
+      result,
+      set onsuccess(done) {
+        done();
+      },
+    }),
+  };
   globalThis.IDBKeyRange = { upperBound() {} };
   const started = new Tabs('tabs', await openStore('tabs')).start();
   t.mock.timers.tick(30_000);
@@ -147,14 +206,26 @@ test('a tab whose term was ended does not change the inbox', async (t) => {
     let next = new Map(inbox);
     let error;
     const put = (value, key) => next.set(key, value);
-    const add = (value, key) => (next.has(key) ? (error = { name: 'ConstraintError' }) : put(value, key));
+    const add = (value, key) =>
+      next.has(key) ? (error = { name: 'ConstraintError' }) : put(value, key);
     return {
       objectStore: () => ({ put, add, delete: (key) => next.delete(key) }),
-      commit() { error ? this.onerror({ target: { error } }) : ((inbox = next), this.oncomplete()); },
+      commit() {
+        error ? this.onerror({ target: { error } }) : ((inbox = next), this.oncomplete());
+      },
     };
   };
-  globalThis.indexedDB = { open: () => ({ result: { transaction }, set onsuccess(done) { done(); } }) };
-  const store = Object.assign(await openStore('tabs'), { posted: async (last) => [[last + 1, { write: { id: last } }]] });
+  globalThis.indexedDB = {
+    open: () => ({
+      result: { transaction },
+      set onsuccess(done) {
+        done();
+      },
+    }),
+  };
+  const store = Object.assign(await openStore('tabs'), {
+    posted: async (last) => [[last + 1, { write: { id: last } }]],
+  });
   const [leader, pass, engine] = start(t, undefined, { store });
   engine.write = (id) => [['resolved', id, 'failed', 'not_taken']];
   await pass(1);
@@ -170,8 +241,14 @@ test('a thousand parked and rejected writes are not reported a thousand times', 
   let parked = 0;
   let last;
   const store = new MemoryStore();
-  const [leader, pass, engine] = start(t, undefined, { store, tell: ({ outbox }) => (parked += outbox?.[1].length ?? 0) });
-  Object.assign(engine, { failed: () => failed, rejected: () => ((listed += last = failed), ['[]']) });
+  const [leader, pass, engine] = start(t, undefined, {
+    store,
+    tell: ({ outbox }) => (parked += outbox?.[1].length ?? 0),
+  });
+  Object.assign(engine, {
+    failed: () => failed,
+    rejected: () => ((listed += last = failed), ['[]']),
+  });
   await pass(1);
   while (failed < 1000) {
     await store.post({ write: { id: ++failed, keyspace: 'new' } });

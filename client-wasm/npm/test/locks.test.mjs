@@ -20,7 +20,13 @@ function start(t) {
   const check = () => {
     if (world.isOffline) throw new ShoalError('offline', 'no connection');
   };
-  const db = { http: { urls: ['http://a', 'http://b', 'http://c'], check, closed: new AbortController().signal } };
+  const db = {
+    http: {
+      urls: ['http://a', 'http://b', 'http://c'],
+      check,
+      closed: new AbortController().signal,
+    },
+  };
   world.lock = (options) => lock(db, 'core/locks/a', options);
   world.pass = async (ms) => {
     for (const end = now + ms; now < end; await new Promise(setImmediate)) {

@@ -19,24 +19,63 @@ test('what is not plain JSON is refused at any depth', async () => {
   const key = versioned(db, 'core/json/a');
   const cycle = {};
   cycle.cycle = cycle;
-  const objects = [new Blob(['a']), new Date(), new Map(), new Set(), new ArrayBuffer(1), /a/, new Error(), new (class {})(), cycle];
-  for (const wrong of [...objects, NaN, -Infinity, 10n ** 300n, () => {}, Symbol(), { [Symbol()]: 1 }, [undefined], Array(1), [Uint8Array.of(1)]]) {
+  const objects = [
+    new Blob(['a']),
+    new Date(),
+    new Map(),
+    new Set(),
+    new ArrayBuffer(1),
+    /a/,
+    new Error(),
+    new (class {})(),
+    cycle,
+  ];
+  for (const wrong of [
+    ...objects,
+    NaN,
+    -Infinity,
+    10n ** 300n,
+    () => {},
+    Symbol(),
+    { [Symbol()]: 1 },
+    [undefined],
+    Array(1),
+    [Uint8Array.of(1)],
+  ]) {
     for (const value of [wrong, { a: wrong }, { a: [{ b: wrong }] }]) {
-      for (const write of [() => documents.insert({ value }), () => documents.update('a', { value }), () => keys.register('a').put(value)]) {
+      for (const write of [
+        () => documents.insert({ value }),
+        () => documents.update('a', { value }),
+        () => keys.register('a').put(value),
+      ]) {
         assert.throws(write, { code: 'bad_request' });
       }
-      for (const write of [() => key.put(value), () => key.patch({ value })]) await assert.rejects(write, { code: 'value' });
+      for (const write of [() => key.put(value), () => key.patch({ value })])
+        await assert.rejects(write, { code: 'value' });
     }
   }
 
   const half = '\ud83d';
-  const names = [() => db.documents(`docs/${half}`), () => keys.flag(half), () => keys.map('a').flag(1), () => addToSet(half)];
-  for (const write of [...names, () => documents.insert({ [half]: 1 }), () => documents.update('a', { id: 'b' })]) {
+  const names = [
+    () => db.documents(`docs/${half}`),
+    () => keys.flag(half),
+    () => keys.map('a').flag(1),
+    () => addToSet(half),
+  ];
+  for (const write of [
+    ...names,
+    () => documents.insert({ [half]: 1 }),
+    () => documents.update('a', { id: 'b' }),
+  ]) {
     assert.throws(write, { code: 'bad_request' });
   }
 
   const plain = { id: 'a', toJSON: 1, entries: [2n ** 70n, 1e21, null, false, half] };
-  await documents.insert({ ...plain, bare: Object.create(null), foreign: runInNewContext('({ a: [{}] })') }).acked;
+  await documents.insert({
+    ...plain,
+    bare: Object.create(null),
+    foreign: runInNewContext('({ a: [{}] })'),
+  }).acked;
   assert.deepEqual(await documents.get('a'), { ...plain, bare: {}, foreign: { a: [{}] } });
 });
 
@@ -45,7 +84,12 @@ test('a number that is written back unchanged keeps its digits', async () => {
   const b = '0.10000000000000000002';
   const before = `{"changed":${a},"kept":${a},"list":[7,${a},${b},{"tiny":1e-400}]}`;
   const wanted = `{"changed":0.2,"kept":${a},"list":[${a},${b},{"tiny":1e-400}],"new":0.1}`;
-  const change = (read) => ({ ...read, changed: 0.2, list: read.list.filter((one) => one !== 7), new: 0.1 });
+  const change = (read) => ({
+    ...read,
+    changed: 0.2,
+    list: read.list.filter((one) => one !== 7),
+    new: 0.1,
+  });
   const remote = (path) => db.documents(path, { keep: false });
   const ways = {
     'docs/digits:twice': async (path) => {
@@ -54,8 +98,10 @@ test('a number that is written back unchanged keeps its digits', async () => {
       documents.insert(await documents.get('a'));
       await documents.update('a', change(await documents.get('a'))).acked;
     },
-    'docs/digits:fetched': async (path) => remote(path).insert(change(await remote(path).get('a'))).acked,
-    'docs/digits:found': async (path) => remote(path).update('a', change((await remote(path).find()).rows[0])).acked,
+    'docs/digits:fetched': async (path) =>
+      remote(path).insert(change(await remote(path).get('a'))).acked,
+    'docs/digits:found': async (path) =>
+      remote(path).update('a', change((await remote(path).find()).rows[0])).acked,
     'app/digits': async (path) => {
       const register = db.collection(path).register('a');
       await register.put(change(await register.get())).acked;
@@ -63,9 +109,16 @@ test('a number that is written back unchanged keeps its digits', async () => {
     'core/digits': (path) => versioned(db, `${path}/a`).update(change),
   };
   for (const [path, rewrite] of Object.entries(ways)) {
-    await cluster.run(['put', `${path}/a`, before, ...(path.startsWith('docs') ? ['--document'] : [])]);
+    await cluster.run([
+      'put',
+      `${path}/a`,
+      before,
+      ...(path.startsWith('docs') ? ['--document'] : []),
+    ]);
     await rewrite(path);
-    const shown = await (await fetch(new URL(`/v1/data/${path}/a?as=document`, cluster.url(0)))).text();
+    const shown = await (
+      await fetch(new URL(`/v1/data/${path}/a?as=document`, cluster.url(0)))
+    ).text();
     assert.ok(shown.includes(wanted), `${path}: ${shown}`);
   }
 });
@@ -73,7 +126,9 @@ test('a number that is written back unchanged keeps its digits', async () => {
 test('a replica in memory sends its writes before it closes', async () => {
   for (const isAwaited of [true, false]) {
     const script = connect();
-    const writes = Array.from({ length: 50 }, () => script.documents(`docs/closing:${isAwaited}`).insert({}));
+    const writes = Array.from({ length: 50 }, () =>
+      script.documents(`docs/closing:${isAwaited}`).insert({}),
+    );
     if (isAwaited) await Promise.all(writes);
     await script.close();
     assert.equal(await cluster.run(['count', `docs/closing:${isAwaited}`]), '50');
@@ -87,7 +142,11 @@ test('closing fails if nodes have refused a write, unless its caller knows that'
     await write;
     if (wait === 'synced') await script.synced();
     if (wait === 'acked') await assert.rejects(write.acked);
-    assert.equal(await script.close().catch(({ code }) => code), wait === 'acked' ? undefined : 'pending', wait);
+    assert.equal(
+      await script.close().catch(({ code }) => code),
+      wait === 'acked' ? undefined : 'pending',
+      wait,
+    );
   }
 });
 
@@ -128,16 +187,33 @@ test('concurrent edits of a written number and array all count', async (t) => {
     ]);
     await here.until(() => here.live(id).value.stock === 6);
     for (const fromNodes of [false, true]) {
-      assert.deepEqual((await here.find({ where: { stock: 6 } }, { fromNodes })).rows, [{ id, stock: 6, tags: ['z', 'z', 'c'] }]);
+      assert.deepEqual((await here.find({ where: { stock: 6 } }, { fromNodes })).rows, [
+        { id, stock: 6, tags: ['z', 'z', 'c'] },
+      ]);
     }
     const fields = db.collection(path).map(id);
-    assert.deepEqual([await fields.counter('stock').get(), ...(await fields.set('tags').get())], [6, 'c', 'z']);
+    assert.deepEqual(
+      [await fields.counter('stock').get(), ...(await fields.set('tags').get())],
+      [6, 'c', 'z'],
+    );
   }
 });
 
 test('a node without an address is not dialled', async () => {
   const nodes = [{ name: 'n1', websocket: [], webtransport: [] }];
-  await assert.rejects(dial({ nodes }, { webSocket: class { constructor(url) { assert.fail(`dialled ${url}`); } } }), { code: 'offline' });
+  await assert.rejects(
+    dial(
+      { nodes },
+      {
+        webSocket: class {
+          constructor(url) {
+            assert.fail(`dialled ${url}`);
+          }
+        },
+      },
+    ),
+    { code: 'offline' },
+  );
 });
 
 test('closing fails if no node takes the writes', async (t) => {

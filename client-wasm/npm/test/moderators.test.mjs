@@ -10,28 +10,54 @@ import { Cluster } from './cluster.mjs';
 import { eventually } from './oidc.mjs';
 
 const directory = mkdtempSync(join(tmpdir(), 'shoal-moderators-'));
-writeFileSync(join(directory, 'policy.toml'), `
+writeFileSync(
+  join(directory, 'policy.toml'),
+  `
 issuer.main = { url = "https://id.example.com/", audience = "test", create = { project = 10 } }
 
 [group.project]
 member = ["write:docs/project:{group}:comments keys={user}:", "write:plain/project:{group}:notes"]
 admin = ["delete:docs/project:{group}", "delete:plain/project:{group}"]
-`);
+`,
+);
 const cluster = await Cluster.start('--nodes', '1', '--policy', join(directory, 'policy.toml'));
 after(() => (rmSync(directory, { recursive: true }), cluster.stop()));
 await cluster.run(['keyspace', 'drop', 'plain', '--yes']);
-await cluster.run(['keyspace', 'create', 'plain', '--layout', 'collection', '--conflict', 'siblings']);
+await cluster.run([
+  'keyspace',
+  'create',
+  'plain',
+  '--layout',
+  'collection',
+  '--conflict',
+  'siblings',
+]);
 
 const ada = await cluster.run(['dev', 'token', 'ada']);
 const ben = await cluster.run(['dev', 'token', 'ben']);
 const http = (token, method, path, body, more) =>
   eventually(async () => {
-    const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json', ...more };
-    const response = await fetch(`${cluster.url()}/v1/${path}`, { method, headers, body: JSON.stringify(body) });
-    return response.status < 503 && { ...(await response.json().catch(() => ({}))), status: response.status };
+    const headers = {
+      authorization: `Bearer ${token}`,
+      'content-type': 'application/json',
+      ...more,
+    };
+    const response = await fetch(`${cluster.url()}/v1/${path}`, {
+      method,
+      headers,
+      body: JSON.stringify(body),
+    });
+    return (
+      response.status < 503 && {
+        ...(await response.json().catch(() => ({}))),
+        status: response.status,
+      }
+    );
   });
 const status = async (...request) => (await http(...request)).status;
-const numbered = async (token) => ({ 'shoal-session': `${(await http(token, 'POST', 'sessions')).session}:1` });
+const numbered = async (token) => ({
+  'shoal-session': `${(await http(token, 'POST', 'sessions')).session}:1`,
+});
 
 const { id } = await http(ada, 'POST', 'groups', { kind: 'project' });
 const { secret } = await http(ada, 'POST', `groups/${id}/invitations`, { role: 'member' });
@@ -53,11 +79,17 @@ test('a writer removes a field, and a moderator only the whole key', async (t) =
   for (const path of [comments, notes]) {
     const address = await written(path, 'field');
     const documents = await db.documents(path).loaded();
-    await assert.rejects(documents.update(`${user}:field`, { condition: null }).acked, { code: 'forbidden' });
-    for (const headers of [{}, await numbered(ada)]) assert.equal(await status(ada, 'PATCH', address, { condition: null }, headers), 403);
+    await assert.rejects(documents.update(`${user}:field`, { condition: null }).acked, {
+      code: 'forbidden',
+    });
+    for (const headers of [{}, await numbered(ada)])
+      assert.equal(await status(ada, 'PATCH', address, { condition: null }, headers), 403);
     assert.deepEqual((await http(ben, 'GET', address)).value, VALUE);
 
-    assert.equal(await status(ben, 'PATCH', address, { condition: null }, await numbered(ben)), 200);
+    assert.equal(
+      await status(ben, 'PATCH', address, { condition: null }, await numbered(ben)),
+      200,
+    );
     await documents.delete(`${user}:field`).acked;
     assert.equal(await status(ben, 'GET', address), 404);
   }
@@ -66,7 +98,10 @@ test('a writer removes a field, and a moderator only the whole key', async (t) =
 test('a moderator cannot choose a part by an old context', async () => {
   for (const [key, headers] of [{}, await numbered(ada)].entries()) {
     const address = await written(notes, key);
-    const seen = async () => ({ ...headers, 'shoal-context': (await http(ada, 'GET', address)).context });
+    const seen = async () => ({
+      ...headers,
+      'shoal-context': (await http(ada, 'GET', address)).context,
+    });
     const old = await seen();
     await http(ben, 'PATCH', address, { paid: true });
     assert.equal(await status(ada, 'DELETE', address, undefined, old), 403);
@@ -82,6 +117,13 @@ test('a moderator cannot choose a part by an old context', async () => {
 
 test('a member writes nothing that the page of an admin would not find', async () => {
   const put = (address) => status(ben, 'PUT', `data/${address}?as=document`, VALUE);
-  assert.deepEqual([await put(`${comments}/${user}:%FF`), await put(`${notes}:hidden/1`), await put(`${notes}/%C3%A4`)], [400, 403, 200]);
+  assert.deepEqual(
+    [
+      await put(`${comments}/${user}:%FF`),
+      await put(`${notes}:hidden/1`),
+      await put(`${notes}/%C3%A4`),
+    ],
+    [400, 403, 200],
+  );
   assert.equal(await status(ada, 'DELETE', `data/${comments}/${user}:%FF?as=document`), 200);
 });

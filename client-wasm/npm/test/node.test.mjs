@@ -25,7 +25,8 @@ test('a program in Node.js is a replica in memory', async () => {
 
 test('a crowded key takes the writes of a further session at least once, in their order', async () => {
   const cluster = await Cluster.start();
-  const post = async (path, body, headers) => (await fetch(`${cluster.url(0)}/v1/${path}`, { method: 'POST', body, headers })).json();
+  const post = async (path, body, headers) =>
+    (await fetch(`${cluster.url(0)}/v1/${path}`, { method: 'POST', body, headers })).json();
   for (let visitor = 0; visitor < 200; visitor++) {
     const headers = { 'shoal-session': `${(await post('sessions')).session}:1` };
     await post('data/app/page/likes?w=3', '{"counter_add":1}', headers);
@@ -40,7 +41,11 @@ test('a crowded key takes the writes of a further session at least once, in thei
   assert.equal(await cluster.run(['counter', 'get', 'app/page/likes']), '201');
 
   const fans = page.set('fans');
-  await Promise.all([fans.add('bob'), fans.remove('bob'), fans.remove('ada'), fans.add('cy')].map(({ acked }) => acked));
+  await Promise.all(
+    [fans.add('bob'), fans.remove('bob'), fans.remove('ada'), fans.add('cy')].map(
+      ({ acked }) => acked,
+    ),
+  );
   assert.equal(await cluster.run(['get', 'app/page/fans']), '["cy"]');
   shoal.close();
   await cluster.stop();
@@ -58,9 +63,25 @@ test('after a keyspace was dropped and created again the client uses the new one
   await stock.counter('old').until(() => stock.counter('old').value === undefined);
   await assert.rejects(stock.loaded(), { code: 'keyspace_gone' });
   assert.equal(stock.state, 'gone');
-  assert.equal(await stock.counter('lost').add(5).acked.catch(({ code }) => code), 'keyspace_gone');
-  assert.deepEqual(shoal.outbox.rejected.map(({ key, value }) => [key, value]), [['lost', 5]]);
-  assert.equal(await shoal.collection('shop/other', { keep: false }).flag('x').get().catch(({ code }) => code), 'unknown_keyspace');
+  assert.equal(
+    await stock
+      .counter('lost')
+      .add(5)
+      .acked.catch(({ code }) => code),
+    'keyspace_gone',
+  );
+  assert.deepEqual(
+    shoal.outbox.rejected.map(({ key, value }) => [key, value]),
+    [['lost', 5]],
+  );
+  assert.equal(
+    await shoal
+      .collection('shop/other', { keep: false })
+      .flag('x')
+      .get()
+      .catch(({ code }) => code),
+    'unknown_keyspace',
+  );
 
   await make();
   await cluster.run(['counter', 'add', 'shop/stock/new', '2']);
@@ -72,7 +93,10 @@ test('after a keyspace was dropped and created again the client uses the new one
 });
 
 test('a sandbox has replicas that go offline and merge when they are back', async () => {
-  const { replicas: [ada, ben], close } = await sandbox();
+  const {
+    replicas: [ada, ben],
+    close,
+  } = await sandbox();
   const [first, second] = await Promise.all(
     [ada, ben].map(async (shoal) => shoal.collection('app/list').loaded()),
   );
@@ -95,8 +119,15 @@ test('a sandbox has replicas that go offline and merge when they are back', asyn
 });
 
 test('ten thousand random histories end with the same bytes in WebAssembly and natively', async () => {
-  await init({ module_or_path: readFileSync(join(import.meta.dirname, '../dist/sandbox_bg.wasm')) });
-  const written = readFileSync(join(import.meta.dirname, '../../src/traces.txt'), 'utf8').trim().split('\n');
+  await init({
+    module_or_path: readFileSync(join(import.meta.dirname, '../dist/sandbox_bg.wasm')),
+  });
+  const written = readFileSync(join(import.meta.dirname, '../../src/traces.txt'), 'utf8')
+    .trim()
+    .split('\n');
   assert.equal(written.length, 100);
-  assert.deepEqual(written.map((_, group) => traces(group)), written);
+  assert.deepEqual(
+    written.map((_, group) => traces(group)),
+    written,
+  );
 });

@@ -16,26 +16,37 @@ const SAMPLE_TIME = 8;
 function valueOf([type, numbers]) {
   const bytes = Uint8Array.from(numbers);
   try {
-    if (type === 'application/json') return parse(new TextDecoder('utf-8', { fatal: true }).decode(bytes));
+    if (type === 'application/json')
+      return parse(new TextDecoder('utf-8', { fatal: true }).decode(bytes));
   } catch {}
   return bytes;
 }
 
 const CONTENTS = {
   register: (values) => values.map(valueOf),
-  set: (elements) => new Set(elements.map((one) => (Array.isArray(one) ? Uint8Array.from(one) : one))),
+  set: (elements) =>
+    new Set(elements.map((one) => (Array.isArray(one) ? Uint8Array.from(one) : one))),
   map: (fields) => Object.fromEntries(fields.map(([name, view]) => [name, viewOf(view)])),
 };
-const viewOf = (types) => types.map(([type, value, end]) => ({ type, value: CONTENTS[type]?.(value) ?? value, expiresAt: end || undefined }));
+const viewOf = (types) =>
+  types.map(([type, value, end]) => ({
+    type,
+    value: CONTENTS[type]?.(value) ?? value,
+    expiresAt: end || undefined,
+  }));
 // The views of nodes do not have the expiry of a document.
 const undated = (one) => (one.type === 'map' ? { ...one, expiresAt: undefined } : one);
-const setsIn = (view) => view.flatMap(({ type, value }) => (type === 'map' ? Object.values(value).map(setsIn) : type === 'set' ? [...value] : []));
+const setsIn = (view) =>
+  view.flatMap(({ type, value }) =>
+    type === 'map' ? Object.values(value).map(setsIn) : type === 'set' ? [...value] : [],
+  );
 
 test('random objects have the views of nodes, whole and field by field', () => {
   for (let seed = 0; seed < 1500; seed++) {
     const [bytes, conflict, json] = sample(seed);
     const expected = viewOf(parse(json));
-    const read = (fields) => project(bytes, 0, { conflict, time: SAMPLE_TIME }, fields).view.map(undated);
+    const read = (fields) =>
+      project(bytes, 0, { conflict, time: SAMPLE_TIME }, fields).view.map(undated);
     assert.deepEqual([seed, read(), setsIn(read())], [seed, expected, setsIn(expected)]);
     for (const names of [[], ['a'], ['b', 'b', 'é']]) {
       const glance = (view) => [seed, view.length > 0, names.map((name) => at(view, [name]))];

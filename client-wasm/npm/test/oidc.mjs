@@ -13,7 +13,11 @@ export const AUTHORIZATION = {
   code_challenge: createHash('sha256').update(VERIFIER).digest('base64url'),
 };
 
-export const post = (fields) => ({ method: 'POST', body: new URLSearchParams(fields), redirect: 'manual' });
+export const post = (fields) => ({
+  method: 'POST',
+  body: new URLSearchParams(fields),
+  redirect: 'manual',
+});
 
 // Runs the code flow with PKCE, and submits `forms` in order. Returns the response of the token endpoint.
 export async function codeFlow(issuer, forms, verifier = VERIFIER) {
@@ -25,16 +29,24 @@ export async function codeFlow(issuer, forms, verifier = VERIFIER) {
     let response = await fetch(url, { headers, redirect: 'manual' });
     if (response.ok) response = await fetch(url, { headers, ...post(forms.shift()) });
     assert.equal(response.status, 303, await response.text());
-    for (const cookie of response.headers.getSetCookie()) cookies.set(cookie.split('=')[0], cookie.split(';')[0]);
+    for (const cookie of response.headers.getSetCookie())
+      cookies.set(cookie.split('=')[0], cookie.split(';')[0]);
     url = new URL(response.headers.get('location'), url);
   }
-  const fields = { ...AUTHORIZATION, grant_type: 'authorization_code', code: url.searchParams.get('code'), code_verifier: verifier };
+  const fields = {
+    ...AUTHORIZATION,
+    grant_type: 'authorization_code',
+    code: url.searchParams.get('code'),
+    code_verifier: verifier,
+  };
   return (await fetch(metadata.token_endpoint, post(fields))).json();
 }
 
 // Each request has a connection of its own, because tests restart nodes.
 export async function request(node, path, token) {
-  const response = await fetch(node + path, { headers: { authorization: `Bearer ${token}`, connection: 'close' } });
+  const response = await fetch(node + path, {
+    headers: { authorization: `Bearer ${token}`, connection: 'close' },
+  });
   return { status: response.status, text: await response.text() };
 }
 

@@ -15,7 +15,9 @@ const read = (name) => readFileSync(join(package_, 'dist', name));
 // Returns a script and all scripts that it imports.
 function loaded(name, files = new Set()) {
   files.add(name);
-  for (const [, next] of read(name).toString().matchAll(/(?:from|import) ?["']\.\/([\w-]+\.js)["']/g)) {
+  for (const [, next] of read(name)
+    .toString()
+    .matchAll(/(?:from|import) ?["']\.\/([\w-]+\.js)["']/g)) {
     if (!files.has(next)) loaded(next, files);
   }
   return files;
@@ -30,12 +32,18 @@ test('the whole client, compressed as servers send it, stays below its limit', (
 });
 
 test('the types fit the example programs', () => {
-  execFileSync(join(package_, 'node_modules/.bin/tsc'), ['--project', join(package_, 'test')], { stdio: 'inherit' });
+  execFileSync(join(package_, 'node_modules/.bin/tsc'), ['--project', join(package_, 'test')], {
+    stdio: 'inherit',
+  });
 });
 
 test('an uncaught error of a service prints no minified source', () => {
-  const script = "import { Client } from './dist/server.js'; new Client('http://127.0.0.1:1', { timeoutMs: -1 });";
-  const { stderr } = spawnSync(process.execPath, ['--input-type=module', '--eval', script], { cwd: package_, encoding: 'utf8' });
+  const script =
+    "import { Client } from './dist/server.js'; new Client('http://127.0.0.1:1', { timeoutMs: -1 });";
+  const { stderr } = spawnSync(process.execPath, ['--input-type=module', '--eval', script], {
+    cwd: package_,
+    encoding: 'utf8',
+  });
   assert.match(stderr, /invalid timeoutMs -1/);
   assert.doesNotMatch(stderr, /.{1000}/);
 });

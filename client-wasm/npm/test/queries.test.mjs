@@ -23,22 +23,38 @@ const pages = await site();
 after(() => (shoal.close(), pages.close()));
 
 const keysOf = ({ rows }) => rows.map(({ key }) => key);
-const post = async (path, body) => (await fetch(`${nodes}/v1/${path}`, { method: 'POST', body: stringify(body) })).json();
+const post = async (path, body) =>
+  (await fetch(`${nodes}/v1/${path}`, { method: 'POST', body: stringify(body) })).json();
 
 test('the shared cases give the same rows here and at a node, and each continues the cursors of the other', async () => {
   const list = await shoal.collection('docs/cases/ä').loaded();
   const plain = await shoal.collection('docs/plain').loaded();
   // `insert` stores no field `id`.
-  const insert = (id, value) => ('id' in value ? list.register(id).put(value) : shoal.documents(list.path).insert({ ...value, id }));
+  const insert = (id, value) =>
+    'id' in value
+      ? list.register(id).put(value)
+      : shoal.documents(list.path).insert({ ...value, id });
   const write = ([key, value]) => [insert(key, value).acked, plain.register(key).put(value).acked];
   await Promise.all(Object.entries(CASES.documents).flatMap(write));
 
-  const range = { name: 'a range of keys', query: { from: 'twice', to: '😀', reverse: true }, keys: ['～', 'twice'] };
-  const named = { name: 'named keys', query: { where: { __key__: { in: ['k', 'a', 'g'] }, due: { lt: 20 } }, order: '__key__' }, keys: ['a', 'k'] };
+  const range = {
+    name: 'a range of keys',
+    query: { from: 'twice', to: '😀', reverse: true },
+    keys: ['～', 'twice'],
+  };
+  const named = {
+    name: 'named keys',
+    query: { where: { __key__: { in: ['k', 'a', 'g'] }, due: { lt: 20 } }, order: '__key__' },
+    keys: ['a', 'k'],
+  };
   for (const { name, query, keys } of [...CASES.queries, range, named]) {
     const here = await list.find(query);
     const there = await list.find(query, { fromNodes: true });
-    assert.deepEqual([keysOf(here), keysOf(await plain.find(query)), here.rows], [keys, keys, there.rows], name);
+    assert.deepEqual(
+      [keysOf(here), keysOf(await plain.find(query)), here.rows],
+      [keys, keys, there.rows],
+      name,
+    );
     assert.equal(await list.count(query, { fromNodes: true }), keys.length, name);
 
     const paged = [];
@@ -47,7 +63,9 @@ test('the shared cases give the same rows here and at a node, and each continues
       const page = await list.find({ ...query, cursor, limit: 1 }, { fromNodes });
       assert.ok(paged.push(...keysOf(page)) <= keys.length, name);
       cursor = page.cursor;
-      const back = cursor && (await list.find({ ...query, cursor, reverse: !query.reverse }, { fromNodes: !fromNodes }));
+      const back =
+        cursor &&
+        (await list.find({ ...query, cursor, reverse: !query.reverse }, { fromNodes: !fromNodes }));
       if (back) assert.deepEqual(keysOf(back).reverse(), paged, name);
     }
     assert.deepEqual(paged, keys, name);
@@ -63,15 +81,20 @@ test('the shared cases give the same fields and aggregates here, live and at a n
     const list = await stored(`select${at}`, [EXACT.select[at].document]);
     const rows = [{ key: '0', fields, pending: false }];
     assert.deepEqual(list.live({ select }).value, rows);
-    for (const fromNodes of [false, true]) assert.deepEqual((await list.find({ select }, { fromNodes })).rows, rows);
+    for (const fromNodes of [false, true])
+      assert.deepEqual((await list.find({ select }, { fromNodes })).rows, rows);
   }
   const limitOf = ({ code, message }) => code === 'limit' && /^limit `(\w+)`/.exec(message)[1];
   for (const [at, { query, result, limit }] of CASES.aggregates.entries()) {
     const list = await stored(`aggregates${at}`, EXACT.aggregates[at].documents);
     const expected = limit ?? { sum: {}, min: {}, max: {}, ...result };
     const { complete, beyondRange, error, ...live } = list.live(query).value;
-    assert.deepEqual([complete, beyondRange, error ? limitOf(error) : live], [true, false, expected]);
-    for (const fromNodes of [false, true]) assert.deepEqual(await list.aggregate(query, { fromNodes }).catch(limitOf), expected);
+    assert.deepEqual(
+      [complete, beyondRange, error ? limitOf(error) : live],
+      [true, false, expected],
+    );
+    for (const fromNodes of [false, true])
+      assert.deepEqual(await list.aggregate(query, { fromNodes }).catch(limitOf), expected);
   }
 });
 
@@ -84,13 +107,29 @@ test('aggregates refuse a limit', async () => {
 
 test('fractions that a double cannot keep sort and compare exactly', async () => {
   const long = `0.1${'0'.repeat(36)}`;
-  for (const [key, n] of ['2e400', '1e400', `${long}2`, `[${long}1]`, '0.10', '1e-400', '0'].entries()) {
-    await fetch(`${nodes}/v1/data/docs/exact/${key}?as=document`, { method: 'PUT', headers: { 'content-type': 'application/json' }, body: `{"n":${n}}` });
+  for (const [key, n] of [
+    '2e400',
+    '1e400',
+    `${long}2`,
+    `[${long}1]`,
+    '0.10',
+    '1e-400',
+    '0',
+  ].entries()) {
+    await fetch(`${nodes}/v1/data/docs/exact/${key}?as=document`, {
+      method: 'PUT',
+      headers: { 'content-type': 'application/json' },
+      body: `{"n":${n}}`,
+    });
   }
   const list = await shoal.collection('docs/exact').loaded();
   for (const fromNodes of [false, true]) {
     const found = async (query) => keysOf(await list.find(query, { fromNodes })).join('');
-    assert.deepEqual([await found({ order: 'n' }), await found({ where: { n: 0.1 } })], ['6543210', '4'], `from nodes: ${fromNodes}`);
+    assert.deepEqual(
+      [await found({ order: 'n' }), await found({ where: { n: 0.1 } })],
+      ['6543210', '4'],
+      `from nodes: ${fromNodes}`,
+    );
   }
 });
 
@@ -101,7 +140,11 @@ test('an invalid query gives the error of a node', async () => {
     // Here `count` is a call, and not a member.
     const { count, ...rest } = query;
     const ask = async () => (count ? list.count(rest) : list.live(query));
-    await assert.rejects(ask, { code, message: detail.replace('select, count,', 'select,'), problem: { place } });
+    await assert.rejects(ask, {
+      code,
+      message: detail.replace('select, count,', 'select,'),
+      problem: { place },
+    });
   }
 });
 
@@ -114,7 +157,10 @@ test('counters, sets, bytes and siblings give the rows of a node', async () => {
   await list.register('bytes').put(Uint8Array.of(255));
   await list.set('set').add(Uint8Array.of(0));
   await shoal.synced();
-  for (const [query, count] of [[{}, 4], [{ where: { n: 2n ** 60n + 2n, tags: 7, on: true } }, 1]]) {
+  for (const [query, count] of [
+    [{}, 4],
+    [{ where: { n: 2n ** 60n + 2n, tags: 7, on: true } }, 1],
+  ]) {
     const { rows } = await list.find(query, { fromNodes: true });
     assert.deepEqual([list.live(query).value, rows.length], [rows, count]);
   }
@@ -130,7 +176,9 @@ test('a backend creates an index, which serves collections that are not kept', a
   await server.createIndex('docs/orders', 'cents', { name: 'price', wait: true });
   const page = await orders.find({ order: 'cents' });
   assert.deepEqual([page.rows.map(({ id }) => id), page.index], [['o2', 'o100', 'o30'], 'price']);
-  assert.deepEqual((await shoal.collection('docs').find({ where: { cents: 2 } })).rows, [{ collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false }]);
+  assert.deepEqual((await shoal.collection('docs').find({ where: { cents: 2 } })).rows, [
+    { collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false },
+  ]);
   await server.dropIndex('docs', 'price');
   while ((await server.indexes('docs')).length > 0);
 });
@@ -149,7 +197,9 @@ test('a consistent key is patched only if it meets the conditions', async () => 
 test('a tab that does not lead shows each write of a document at once, as it is stored later', async () => {
   const context = await device();
   await tab(context, nodes);
-  const { shown, refused } = await (await tab(context, nodes)).evaluate(async () => {
+  const { shown, refused } = await (
+    await tab(context, nodes)
+  ).evaluate(async () => {
     const { add, addToSet, removeFromSet } = await import('/shoal/index.js');
     const issues = await shoal.documents('docs/tabs').loaded();
     const issue = issues.live('1');
@@ -163,7 +213,8 @@ test('a tab that does not lead shows each write of a document at once, as it is 
       ['delete'],
       ['insert', {}],
     ]) {
-      const { acked } = verb === 'insert' ? issues.insert({ id: '1', ...value }) : issues[verb]('1', value);
+      const { acked } =
+        verb === 'insert' ? issues.insert({ id: '1', ...value }) : issues[verb]('1', value);
       const atOnce = issue.value;
       await acked.catch(() => {});
       await issues.until(() => !issues.pending('1'));
@@ -183,37 +234,72 @@ test('a tab that does not lead shows each write of a document at once, as it is 
 });
 
 test('offline and after a reload, random queries on real data give the rows of SQLite', async (t) => {
-  const sample = execFileSync('python3', [join(ROOT, 'client-py/tests/random_queries.py'), '1000'], { encoding: 'utf8', maxBuffer: 1 << 26 });
+  const sample = execFileSync(
+    'python3',
+    [join(ROOT, 'client-py/tests/random_queries.py'), '1000'],
+    { encoding: 'utf8', maxBuffer: 1 << 26 },
+  );
   const page = await tab(await device(), pages.url, { nodes });
   // Half of the rows come from the nodes, and the others wait in the outbox.
   const half = (rows, rest) => Object.entries(rows).filter((_, at) => at % 2 === rest);
   const sets = JSON.parse(sample);
   for (const { name, rows } of sets) {
-    const results = await post('batch', half(rows, 0).map(([key, document]) => ({ at: `docs/${name}/${encodeURIComponent(key)}`, document })));
-    assert.deepEqual(results.filter(({ code }) => code), []);
-    await page.evaluate(async (name) => void (await shoal.collection(`docs/${name}`).loaded()), name);
+    const results = await post(
+      'batch',
+      half(rows, 0).map(([key, document]) => ({
+        at: `docs/${name}/${encodeURIComponent(key)}`,
+        document,
+      })),
+    );
+    assert.deepEqual(
+      results.filter(({ code }) => code),
+      [],
+    );
+    await page.evaluate(
+      async (name) => void (await shoal.collection(`docs/${name}`).loaded()),
+      name,
+    );
   }
 
   NODES.forEach(pull);
   t.after(() => NODES.forEach(plug));
   for (const { name, rows } of sets) {
-    await page.evaluate(async ([name, rows]) => {
-      const list = shoal.documents(`docs/${name}`);
-      await Promise.all(rows.map(([key, value]) => ('id' in value ? shoal.collection(list.path).register(key).put(value) : list.insert({ ...value, id: key }))));
-    }, [name, half(rows, 1)]);
+    await page.evaluate(
+      async ([name, rows]) => {
+        const list = shoal.documents(`docs/${name}`);
+        await Promise.all(
+          rows.map(([key, value]) =>
+            'id' in value
+              ? shoal.collection(list.path).register(key).put(value)
+              : list.insert({ ...value, id: key }),
+          ),
+        );
+      },
+      [name, half(rows, 1)],
+    );
   }
   await page.reload();
   await connectPage(page, { nodes });
   await until(page, () => shoal.status.pending, sets.flatMap(({ rows }) => half(rows, 1)).length);
 
-  const results = await page.evaluate(async (sample) => {
-    const run = async (list, { query, aggregates }) => ({
-      found: (await list.find(query)).rows.map(({ key, fields }) => (fields ? [key, fields] : key)),
-      totals: await list.aggregate({ ...query, select: null, limit: undefined, ...aggregates }),
-    });
-    const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map((one) => run(shoal.collection(`docs/${name}`, { keep: false }), one)));
-    return JSON.stringify(await Promise.all(all));
-  }, sample).then(JSON.parse);
+  const results = await page
+    .evaluate(async (sample) => {
+      const run = async (list, { query, aggregates }) => ({
+        found: (await list.find(query)).rows.map(({ key, fields }) =>
+          fields ? [key, fields] : key,
+        ),
+        totals: await list.aggregate({ ...query, select: null, limit: undefined, ...aggregates }),
+      });
+      const all = JSON.parse(sample).flatMap(({ name, queries }) =>
+        queries.map((one) => run(shoal.collection(`docs/${name}`, { keep: false }), one)),
+      );
+      return JSON.stringify(await Promise.all(all));
+    }, sample)
+    .then(JSON.parse);
   assert.equal(results.length, 1000);
-  sets.flatMap(({ queries }) => queries).forEach(({ query, found, totals }, at) => assert.deepEqual(results[at], { found, totals }, stringify(query)));
+  sets
+    .flatMap(({ queries }) => queries)
+    .forEach(({ query, found, totals }, at) =>
+      assert.deepEqual(results[at], { found, totals }, stringify(query)),
+    );
 });

@@ -6,7 +6,10 @@ import { sandbox } from 'shoal-client/testing';
 
 // Returns a client, its documents, and those of another client, which has written `a` to `e`.
 async function keeping(t, keep) {
-  const { replicas: [db, other], close } = await sandbox();
+  const {
+    replicas: [db, other],
+    close,
+  } = await sandbox();
   t.after(close);
   const all = await other.documents('docs/list').loaded();
   await Promise.all([...'abcde'].map((id) => all.insert({ id, n: 1 }).acked));
@@ -22,7 +25,10 @@ const BAD = { code: 'bad_request' };
 test('a range gets only its rows and changes, and other keys are unknown', async (t) => {
   const [db, list, all] = await keeping(t, { from: 'b', to: 'd' });
   await list.loaded();
-  assert.deepEqual([list.live(), list.live({ prefix: 'c' })].map(shown), [['bc', false, true], ['c', true, false]]);
+  assert.deepEqual([list.live(), list.live({ prefix: 'c' })].map(shown), [
+    ['bc', false, true],
+    ['c', true, false],
+  ]);
   assert.equal(list.live({ sum: 'n' }).value.beyondRange, true);
   assert.deepEqual([await list.count(), await list.get('a')], [5, { id: 'a', n: 1 }]);
   for (const id of ['a2', 'b2']) await all.insert({ id, n: 1 }).acked;
@@ -33,8 +39,10 @@ test('a range gets only its rows and changes, and other keys are unknown', async
   await assert.rejects(list.get('d'), OFFLINE);
   assert.throws(() => list.live('d'), BAD);
   assert.throws(() => list.onChanges(() => {}, { prefix: 'd' }), BAD);
-  for (const id of ['c', { in: ['c', 'b3'] }, { prefix: 'c' }, { gt: 'b2', lt: 'd' }]) assert.equal(await list.count({ where: { id } }), 1);
-  for (const id of ['d', { in: ['c', 'a'] }, { ne: 'c' }, { ge: 'b', le: 'd' }, { ge: 'c' }]) await assert.rejects(list.find({ where: { id } }), OFFLINE);
+  for (const id of ['c', { in: ['c', 'b3'] }, { prefix: 'c' }, { gt: 'b2', lt: 'd' }])
+    assert.equal(await list.count({ where: { id } }), 1);
+  for (const id of ['d', { in: ['c', 'a'] }, { ne: 'c' }, { ge: 'b', le: 'd' }, { ge: 'c' }])
+    await assert.rejects(list.find({ where: { id } }), OFFLINE);
 });
 
 test('a range narrows and widens offline, and loses no write', async (t) => {
@@ -49,17 +57,35 @@ test('a range narrows and widens offline, and loses no write', async (t) => {
 
   list.keep(true);
   await list.until(() => list.error);
-  assert.deepEqual([list.state, list.error.code, shown(list.live({ from: 'd' }))], ['loading', OFFLINE.code, ['de', true, false]]);
+  assert.deepEqual(
+    [list.state, list.error.code, shown(list.live({ from: 'd' }))],
+    ['loading', OFFLINE.code, ['de', true, false]],
+  );
   await all.delete('e').acked;
   await db.online();
   await Promise.all([list.loaded(), db.synced()]);
-  assert.deepEqual([shown(live), live.value.map(({ n }) => n)], [['abcd', true, false], [2, 3, 1, 1]]);
+  assert.deepEqual(
+    [shown(live), live.value.map(({ n }) => n)],
+    [
+      ['abcd', true, false],
+      [2, 3, 1, 1],
+    ],
+  );
 });
 
 test('the option only widens, and a bad range changes nothing', async (t) => {
   const [db, list] = await keeping(t, { prefix: 'п' });
-  for (const keep of [undefined, false, { prefix: 'пр' }]) await db.documents(list.path, { keep }).loaded();
-  for (const keep of [false, 'a', { form: 'a' }, { from: 1 }, { from: 'b', to: 'b' }, { to: 'x'.repeat(513) }]) assert.throws(() => list.keep(keep), BAD);
+  for (const keep of [undefined, false, { prefix: 'пр' }])
+    await db.documents(list.path, { keep }).loaded();
+  for (const keep of [
+    false,
+    'a',
+    { form: 'a' },
+    { from: 1 },
+    { from: 'b', to: 'b' },
+    { to: 'x'.repeat(513) },
+  ])
+    assert.throws(() => list.keep(keep), BAD);
   assert.deepEqual(list.range, { from: 'п', to: 'р' });
   assert.deepEqual(db.documents(list.path, { keep: { to: 'b' } }).range, { to: 'р' });
 });
@@ -68,7 +94,12 @@ test('what a tab does not keep is remote, and nothing waits for it', async (t) =
   const [db, list] = await keeping(t, false);
   for (const source of [list, db.documents('docs')]) {
     assert.deepEqual([source.state, source.range], ['remote', null]);
-    for (const call of [() => source.live(), () => source.live('a'), () => source.onChanges(() => {})]) assert.throws(call, BAD);
+    for (const call of [
+      () => source.live(),
+      () => source.live('a'),
+      () => source.onChanges(() => {}),
+    ])
+      assert.throws(call, BAD);
   }
   await db.offline();
   const loaded = list.loaded();

@@ -6,7 +6,15 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { on, once } from 'node:events';
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import {
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
@@ -21,7 +29,9 @@ const HANG_MS = 300_000;
 function read(name) {
   const page = { files: {}, script: '', output: '' };
   const markdown = readFileSync(join(RECIPES, name), 'utf8');
-  for (const [, file, language, code] of markdown.matchAll(/^(?:`(\S+)`:\n\n)?```(\w*)\n([^]*?)^```$/gm)) {
+  for (const [, file, language, code] of markdown.matchAll(
+    /^(?:`(\S+)`:\n\n)?```(\w*)\n([^]*?)^```$/gm,
+  )) {
     if (file) {
       page.files[file] = code;
     } else if (language === 'sh') {
@@ -58,12 +68,19 @@ async function apply(content) {
   writeFileSync(next, content);
   await cluster.run(['policy', 'check', next]);
   writeFileSync(policy, content);
-  for await (const [line] of on(notes, 'line', { signal: AbortSignal.timeout(HANG_MS) })) if (line.endsWith(' is applied')) return;
+  for await (const [line] of on(notes, 'line', { signal: AbortSignal.timeout(HANG_MS) }))
+    if (line.endsWith(' is applied')) return;
 }
 
 async function run(script, cwd) {
   const env = { ...process.env, PATH: `${root}:${process.env.PATH}`, FORCE_COLOR: '0' };
-  const shell = spawn('bash', ['-ec', script], { cwd, env, detached: true, timeout: HANG_MS, stdio: ['ignore', 'pipe', 'inherit'] });
+  const shell = spawn('bash', ['-ec', script], {
+    cwd,
+    env,
+    detached: true,
+    timeout: HANG_MS,
+    stdio: ['ignore', 'pipe', 'inherit'],
+  });
   const output = text(shell.stdout);
   const [code] = await once(shell, 'exit');
   // A script that fails can leave a service behind in its process group.
@@ -84,7 +101,10 @@ for (const name of readdirSync(RECIPES).filter((name) => name !== 'README.md')) 
     mkdirSync(directory);
     symlinkSync(join(cluster.directory, 'shoal-dev'), join(directory, 'shoal-dev'));
     for (const [file, code] of Object.entries(files)) {
-      writeFileSync(join(directory, file), code.replace(/http:\/\/127\.0\.0\.1:740(\d)/g, (_, node) => cluster.url(Number(node))));
+      writeFileSync(
+        join(directory, file),
+        code.replace(/http:\/\/127\.0\.0\.1:740(\d)/g, (_, node) => cluster.url(Number(node))),
+      );
     }
 
     await apply(files['policy.toml']);

@@ -9,7 +9,15 @@ function world(t, options) {
   const down = new Set();
   const describe = (first) => {
     const names = [...new Set([first, 'us1', 'ap1', 'eu1', 'eu2', 'eu3'])];
-    return { nodes: names.map((name) => ({ name, region: name.slice(0, 2), alive: !down.has(name), webtransport: [], websocket: [`ws://${name}`] })) };
+    return {
+      nodes: names.map((name) => ({
+        name,
+        region: name.slice(0, 2),
+        alive: !down.has(name),
+        webtransport: [],
+        websocket: [`ws://${name}`],
+      })),
+    };
   };
   t.mock.method(globalThis, 'fetch', async ({ host }) => {
     if (!host.startsWith('eu')) await new Promise(setImmediate);
@@ -60,9 +68,18 @@ test('another region is read at `each` until the writes are old, or is stale onc
   t.mock.timers.enable({ apis: ['Date'] });
   const shared = (record) => (values) => Object.assign(record, values);
   const own = { written: shared({ eu: 0 }), settled: shared({}) };
-  const read = (keyspace, region, code) => readAgain(own, keyspace, region, () => (code ? Promise.reject({ code }) : 'each')).catch(({ code }) => code);
-  assert.deepEqual([await read('a', 'eu'), await read('a', 'us'), await read('a', 'us', 'offline')], [undefined, 'each', 'offline']);
-  assert.deepEqual([await read('b', 'us', 'unavailable'), await read('b', 'us')], ['stale', undefined]);
+  const read = (keyspace, region, code) =>
+    readAgain(own, keyspace, region, () => (code ? Promise.reject({ code }) : 'each')).catch(
+      ({ code }) => code,
+    );
+  assert.deepEqual(
+    [await read('a', 'eu'), await read('a', 'us'), await read('a', 'us', 'offline')],
+    [undefined, 'each', 'offline'],
+  );
+  assert.deepEqual(
+    [await read('b', 'us', 'unavailable'), await read('b', 'us')],
+    ['stale', undefined],
+  );
   t.mock.timers.tick(KEEP_MS + 1);
   assert.deepEqual([await read('a', 'us'), await read('a', 'us')], ['each', undefined]);
   own.written({ eu: Date.now() });
@@ -71,7 +88,9 @@ test('another region is read at `each` until the writes are old, or is stale onc
 
 test('HTTP requests prefer the region of the connection, and stay in that of a confined keyspace', async (t) => {
   const nodes = ['us', 'eu', 'ap'].map((region) => ({ region, websocket: [`ws://${region}`] }));
-  t.mock.method(globalThis, 'fetch', async ({ pathname }) => Response.json({ nodes, regions: ['eu'], confined: pathname.endsWith('/patients') }));
+  t.mock.method(globalThis, 'fetch', async ({ pathname }) =>
+    Response.json({ nodes, regions: ['eu'], confined: pathname.endsWith('/patients') }),
+  );
   const http = { urls: ['http://us'], token() {} };
   const saved = { cluster: { nodes: [] } };
   const routeOf = router(http, saved);

@@ -32,5 +32,6 @@ test('a page continues with the restored cluster, and keeps the writes that it h
 
   await context.close();
   await restored.stop();
-  for (const directory of [context.directory, backups]) rmSync(directory, { recursive: true, force: true });
+  for (const directory of [context.directory, backups])
+    rmSync(directory, { recursive: true, force: true });
 });

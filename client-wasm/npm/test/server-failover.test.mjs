@@ -5,7 +5,8 @@ import { test } from 'node:test';
 import { Client, Operation } from '../src/server.js';
 
 const NEVER = new Promise(() => {});
-const refuse = () => Promise.reject(new TypeError('fetch failed', { cause: { syscall: 'connect' } }));
+const refuse = () =>
+  Promise.reject(new TypeError('fetch failed', { cause: { syscall: 'connect' } }));
 
 // The first letters of a node's name are its region. `world[name](path, level)` can replace its responses. `sent` has the requests with data.
 function start(t, settings, options) {
@@ -13,15 +14,33 @@ function start(t, settings, options) {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   t.mock.method(performance, 'now', () => now);
   t.mock.method(Math, 'random', () => 0.2);
-  const usual = { keyspaces: { layout: 'collection', conflict: 'lww', regions: ['eu', 'us'], ...settings }, sessions: { session: 's' }, batch: [{ acks: 2 }] };
-  const world = { sent: [], hosts: () => world.sent.splice(0).map(({ host }) => host).join(' ') };
+  const usual = {
+    keyspaces: { layout: 'collection', conflict: 'lww', regions: ['eu', 'us'], ...settings },
+    sessions: { session: 's' },
+    batch: [{ acks: 2 }],
+  };
+  const world = {
+    sent: [],
+    hosts: () =>
+      world.sent
+        .splice(0)
+        .map(({ host }) => host)
+        .join(' '),
+  };
   const fetch = async ({ host, pathname, searchParams }, request) => {
     const level = searchParams.get('level');
     const path = pathname.replace('/v1', '').split('/')[1];
-    if (/data|query|batch|transaction/.test(path)) world.sent.push({ host, path, level, ...request });
-    const body = (await world[host]?.(path, level)) ?? usual[path] ?? { key: 'b', acks: 2, fallbacks: 0, rows: [], complete: true };
-    const headers = new Headers({ 'shoal-region': world.balanced ?? host.slice(0, 2), 'shoal-context': 'written' });
-    return body instanceof Response ? body : { ok: !body.code, headers, text: () => JSON.stringify(body) };
+    if (/data|query|batch|transaction/.test(path))
+      world.sent.push({ host, path, level, ...request });
+    const body = (await world[host]?.(path, level)) ??
+      usual[path] ?? { key: 'b', acks: 2, fallbacks: 0, rows: [], complete: true };
+    const headers = new Headers({
+      'shoal-region': world.balanced ?? host.slice(0, 2),
+      'shoal-context': 'written',
+    });
+    return body instanceof Response
+      ? body
+      : { ok: !body.code, headers, text: () => JSON.stringify(body) };
   };
   world.shoal = new Client('http://eu1,http://eu2,http://us1', { fetch, ...options });
   world.pass = (ms) => ((now += ms), t.mock.timers.tick(ms));
@@ -38,7 +57,10 @@ test('a write leaves a silent region with its number, and the client returns aft
   const world = start(t);
   world.eu1 = world.eu2 = (path) => (path === 'data' ? NEVER : undefined);
   await world.run(world.shoal.put('k/a/b', 1));
-  assert.deepEqual(world.sent.map(({ headers }) => headers['shoal-session']), ['s:1', 's:1', 's:1']);
+  assert.deepEqual(
+    world.sent.map(({ headers }) => headers['shoal-session']),
+    ['s:1', 's:1', 's:1'],
+  );
 
   world.eu1 = world.eu2 = undefined;
   await world.shoal.get('k/a/b');
@@ -51,9 +73,15 @@ test('a write leaves a silent region with its number, and the client returns aft
 test('a query in another region first fetches the own writes, and fails once without them', async (t) => {
   const world = start(t);
   for (const at of ['k/a:1/b', 'k/a2/b']) await world.shoal.put(at, 1);
-  Object.assign(world, { eu1: refuse, eu2: refuse, us1: (path) => (path === 'batch' ? [{ code: 'stale' }] : undefined) });
+  Object.assign(world, {
+    eu1: refuse,
+    eu2: refuse,
+    us1: (path) => (path === 'batch' ? [{ code: 'stale' }] : undefined),
+  });
   await assert.rejects(world.shoal.findPage('k/a', { below: true }), { code: 'stale' });
-  assert.deepEqual(JSON.parse(world.sent.at(-1).body), [{ at: 'k/a%3A1/b', get: true, context: 'written' }]);
+  assert.deepEqual(JSON.parse(world.sent.at(-1).body), [
+    { at: 'k/a%3A1/b', get: true, context: 'written' },
+  ]);
   await world.shoal.findPage('k/a', { below: true });
 });
 
@@ -62,7 +90,11 @@ test('files and listings of collections show the own writes in another region', 
   const files = world.shoal.files('k/a');
   const id = '0'.repeat(96);
   await files.delete(id);
-  Object.assign(world, { eu1: refuse, eu2: refuse, us1: (path) => ({ batch: [{ code: 'stale' }], data: { code: 'not_found' } })[path] });
+  Object.assign(world, {
+    eu1: refuse,
+    eu2: refuse,
+    us1: (path) => ({ batch: [{ code: 'stale' }], data: { code: 'not_found' } })[path],
+  });
   assert.equal(await files.info(id), null);
   assert.equal(world.sent.at(-1).headers['shoal-context'], 'written');
   await assert.rejects(world.run(world.shoal.collections('k')), { code: 'stale' });
@@ -71,7 +103,10 @@ test('files and listings of collections show the own writes in another region', 
 test('a listing of collections has the level of its call, or else that of the client', async (t) => {
   const world = start(t, {}, { level: 'global' });
   const levels = [];
-  world.eu1 = (_, level) => (levels.push(level), { collections: [], complete: true, layout: 'collection', regions: ['eu', 'us'] });
+  world.eu1 = (_, level) => (
+    levels.push(level),
+    { collections: [], complete: true, layout: 'collection', regions: ['eu', 'us'] }
+  );
   await world.shoal.collections('k');
   await world.shoal.collections('k', { level: 'each' });
   assert.deepEqual(levels.slice(-2), ['global', 'each']);
@@ -79,12 +114,21 @@ test('a listing of collections has the level of its call, or else that of the cl
 
 test('another region is read at `each` until forgotten writes are old', async (t) => {
   const world = start(t);
-  world.eu1 = (path) => (path === 'batch' ? Array(1000).fill({ acks: 2, fallbacks: 0, context: 'written' }) : undefined);
-  for (let round = 0; round < 11; round++) await world.shoal.applyMany(Array.from({ length: 1000 }, (_, key) => [`k/${round}/${key}`, Operation.counterAdd(1)]));
+  world.eu1 = (path) =>
+    path === 'batch' ? Array(1000).fill({ acks: 2, fallbacks: 0, context: 'written' }) : undefined;
+  for (let round = 0; round < 11; round++)
+    await world.shoal.applyMany(
+      Array.from({ length: 1000 }, (_, key) => [`k/${round}/${key}`, Operation.counterAdd(1)]),
+    );
   await world.shoal.get('k/0/0');
   assert.equal(world.sent.at(-1).level, null);
   world.eu1 = world.eu2 = refuse;
-  for (const [ms, level] of [[0, 'each'], [0, 'each'], [600_000, 'each'], [0, null]]) {
+  for (const [ms, level] of [
+    [0, 'each'],
+    [0, 'each'],
+    [600_000, 'each'],
+    [0, null],
+  ]) {
     world.pass(ms);
     await (ms ? world.shoal.findPage('k/0') : world.shoal.get('k/0/0'));
     assert.equal(world.sent.at(-1).level, level);
@@ -96,7 +140,11 @@ test('a forgotten write in a lost region fails one read, and no put', async (t) 
   await world.shoal.put('k/a/old', 1);
   world.pass(600_000);
   await world.shoal.put('k/a/new', 1);
-  Object.assign(world, { eu1: refuse, eu2: refuse, us1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined) });
+  Object.assign(world, {
+    eu1: refuse,
+    eu2: refuse,
+    us1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined),
+  });
   await world.shoal.put('k/a/b', 1);
   await assert.rejects(world.shoal.get('k/a/old'), { code: 'stale' });
   world.pass(600_000);
@@ -107,14 +155,20 @@ test('the move of a load balancer fails only the first read', async (t) => {
   const world = start(t);
   await world.shoal.put('k/a/old', 1);
   world.pass(600_000);
-  Object.assign(world, { balanced: 'us', eu1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined) });
+  Object.assign(world, {
+    balanced: 'us',
+    eu1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined),
+  });
   await assert.rejects(world.shoal.get('k/a/old'), { code: 'stale' });
   await world.shoal.put('k/a/new', 1);
   world.pass(600_000);
   await world.shoal.get('k/a/new');
 });
 
-for (const [name, ...given] of [['of a confined keyspace', { confined: true, regions: ['us'] }], ['without failover', {}, { region: 'us', failover: false }]]) {
+for (const [name, ...given] of [
+  ['of a confined keyspace', { confined: true, regions: ['us'] }],
+  ['without failover', {}, { region: 'us', failover: false }],
+]) {
   test(`data ${name} stays in its region, and is unknown only if it was sent`, async (t) => {
     const world = start(t, ...given);
     await world.shoal.put('k/a/b', 1);
@@ -130,8 +184,15 @@ for (const [name, ...given] of [['of a confined keyspace', { confined: true, reg
 test('a batch avoids a silent node, and is not repeated once it may be stored', async (t) => {
   const world = start(t);
   await world.shoal.get('k/a/b');
-  Object.assign(world, { sent: [], eu1: () => NEVER, eu2: (path) => (path === 'batch' ? new Response('Bad Gateway', { status: 502 }) : undefined) });
-  await assert.rejects(world.run(world.shoal.applyMany([['k/a/b', Operation.counterAdd(1)]])), { code: 'unknown', write: null });
+  Object.assign(world, {
+    sent: [],
+    eu1: () => NEVER,
+    eu2: (path) => (path === 'batch' ? new Response('Bad Gateway', { status: 502 }) : undefined),
+  });
+  await assert.rejects(world.run(world.shoal.applyMany([['k/a/b', Operation.counterAdd(1)]])), {
+    code: 'unknown',
+    write: null,
+  });
   assert.equal(world.hosts(), 'eu2');
 });
 
@@ -139,8 +200,11 @@ test('a watch leaves a silent node after its last whole event, and fails when no
   const world = start(t);
   await world.shoal.get('k/a/b');
   const stream = (text) => () => {
-    const start = (queue) => new TextEncoder().encode(text).map((byte) => queue.enqueue(Uint8Array.of(byte)));
-    return new Response(new ReadableStream({ start }), { headers: { 'content-type': 'text/event-stream' } });
+    const start = (queue) =>
+      new TextEncoder().encode(text).map((byte) => queue.enqueue(Uint8Array.of(byte)));
+    return new Response(new ReadableStream({ start }), {
+      headers: { 'content-type': 'text/event-stream' },
+    });
   };
   world.eu1 = stream('event: changed\ndata: {"key":"é"}\n\nid: 1\n\nid: 2\nevent: changed\n');
   world.eu2 = stream(':\n\nid: 3\nevent: deleted\ndata: {"key":"b"}\n\n');
@@ -157,13 +221,18 @@ test('a watch that outlives its token continues with a new one, unless that is r
   let token = 'old';
   const world = start(t, {}, { token: () => token });
   await world.shoal.get('k/a/b');
-  const text = 'id: 1\nevent: caught_up\ndata: {}\n\nevent: error\ndata: {"code":"unauthenticated"}\n\n';
+  const text =
+    'id: 1\nevent: caught_up\ndata: {}\n\nevent: error\ndata: {"code":"unauthenticated"}\n\n';
   world.eu1 = () => new Response(text, { headers: { 'content-type': 'text/event-stream' } });
   const changes = world.shoal.watch('k');
   await changes.next();
   token = 'new';
   await changes.next();
-  assert.deepEqual(world.sent.at(-1).headers, { accept: 'text/event-stream', 'last-event-id': '1', authorization: 'Bearer new' });
+  assert.deepEqual(world.sent.at(-1).headers, {
+    accept: 'text/event-stream',
+    'last-event-id': '1',
+    authorization: 'Bearer new',
+  });
 
   world.eu1 = () => Response.json({ code: 'unauthenticated' }, { status: 401 });
   await assert.rejects(changes.next(), { code: 'unauthenticated' });
@@ -172,9 +241,15 @@ test('a watch that outlives its token continues with a new one, unless that is r
 test('a transaction has the conventions of its client', async (t) => {
   const world = start(t);
   world.eu1 = (path) => (path === 'transaction' ? { results: [{ version: null }] } : undefined);
-  await world.shoal.transaction(async (tx) => tx.put('k/a/b', await tx.get('k/a/b'), { expiresIn: 5 }));
-  assert.deepEqual(JSON.parse(world.sent[1].body).actions, [{ at: 'k/a/b', put: null, expires_in: 5, if_absent: true }]);
-  assert.deepEqual(await world.shoal.commit([{ at: 'k/a/b', get: true }]), [{ version: null, value: null, superseded: false }]);
+  await world.shoal.transaction(async (tx) =>
+    tx.put('k/a/b', await tx.get('k/a/b'), { expiresIn: 5 }),
+  );
+  assert.deepEqual(JSON.parse(world.sent[1].body).actions, [
+    { at: 'k/a/b', put: null, expires_in: 5, if_absent: true },
+  ]);
+  assert.deepEqual(await world.shoal.commit([{ at: 'k/a/b', get: true }]), [
+    { version: null, value: null, superseded: false },
+  ]);
   assert.ok((await world.shoal.snapshot(['k/a/b']))[0].isAbsent);
 });
 
@@ -190,6 +265,14 @@ test('a mistake that JSON would hide is refused before anything is sent', async 
 
 test('no change of a group or user succeeds at another program', async (t) => {
   const { shoal, run } = start(t);
-  const calls = { createGroup: ['site'], invite: ['g', 'r'], addMember: ['g', 'u', 'r'], removeMember: ['g', 'u'], deleteGroup: ['g'], deleteUser: ['u'] };
-  for (const [name, given] of Object.entries(calls)) await assert.rejects(run(shoal[name](...given)), { code: 'unknown' }, name);
+  const calls = {
+    createGroup: ['site'],
+    invite: ['g', 'r'],
+    addMember: ['g', 'u', 'r'],
+    removeMember: ['g', 'u'],
+    deleteGroup: ['g'],
+    deleteUser: ['u'],
+  };
+  for (const [name, given] of Object.entries(calls))
+    await assert.rejects(run(shoal[name](...given)), { code: 'unknown' }, name);
 });

@@ -18,18 +18,35 @@ async function withUnsent(t, key) {
   page.isCut = true;
   await page.reload();
   await connect(page);
-  await page.evaluate((key) => list.counter(key).add(1).then(() => shoal.close()), key);
+  await page.evaluate(
+    (key) =>
+      list
+        .counter(key)
+        .add(1)
+        .then(() => shoal.close()),
+    key,
+  );
   page.isCut = false;
   return page;
 }
 
 // Adds 10 with a new client, and returns the counter at its nodes, or the error.
 const add = (page, key, options) =>
-  page.evaluate(async ([key, options]) => {
-    const db = (await import('/shoal/index.js')).open(options);
-    const counter = db.collection('app/list', { keep: false }).counter(key);
-    return counter.add(10).acked.then(() => db.synced()).then(() => counter.get(), ({ code, message }) => `${code}: ${message}`).finally(() => db.close());
-  }, [key, options]);
+  page.evaluate(
+    async ([key, options]) => {
+      const db = (await import('/shoal/index.js')).open(options);
+      const counter = db.collection('app/list', { keep: false }).counter(key);
+      return counter
+        .add(10)
+        .acked.then(() => db.synced())
+        .then(
+          () => counter.get(),
+          ({ code, message }) => `${code}: ${message}`,
+        )
+        .finally(() => db.close());
+    },
+    [key, options],
+  );
 
 test('unsent writes arrive after the nodes of a page were replaced', async (t) => {
   const page = await withUnsent(t, 'moved');
@@ -48,7 +65,8 @@ test('another cluster needs another name, and neither gets the writes of the oth
   const nodes = other.url();
   assert.match(`${await add(page, 'two', { nodes })}`, /^config: .*`name`/);
   await connect(page);
-  for (const nodes of [other.url(), 'http://127.0.0.1:1']) assert.match(`${await add(page, 'two', { nodes })}`, /^config: .*`name`/);
+  for (const nodes of [other.url(), 'http://127.0.0.1:1'])
+    assert.match(`${await add(page, 'two', { nodes })}`, /^config: .*`name`/);
   assert.equal(await add(page, 'two', { nodes, name: 'other' }), 10);
   assert.equal(await add(page, 'two', { nodes, storage: 'memory' }), 20);
   await page.evaluate(() => shoal.synced());
@@ -57,7 +75,9 @@ test('another cluster needs another name, and neither gets the writes of the oth
 
 test('of two clusters that a page opens at its first start, one is refused', async () => {
   const page = await tab(await device(), cluster.url(0), { storage: 'memory' });
-  const results = await Promise.all([cluster, other].map((one) => add(page, 'first', { nodes: one.url() })));
+  const results = await Promise.all(
+    [cluster, other].map((one) => add(page, 'first', { nodes: one.url() })),
+  );
   assert.match(results.sort().join(), /^10,config: .*`name`/);
 });
 
@@ -66,8 +86,15 @@ test('a page that opens another cluster without a network connects to neither', 
   page.isCut = true;
   await connect(page, { nodes: other.url() });
   page.isCut = false;
-  await until(page, () => /another cluster/.test(shoal.status.problem) || shoal.status.state === 'online', true);
-  assert.deepEqual(await page.evaluate(() => [shoal.status.state, shoal.status.pending]), ['offline', 1]);
+  await until(
+    page,
+    () => /another cluster/.test(shoal.status.problem) || shoal.status.state === 'online',
+    true,
+  );
+  assert.deepEqual(await page.evaluate(() => [shoal.status.state, shoal.status.pending]), [
+    'offline',
+    1,
+  ]);
 });
 
 test('a process of Node.js opens two clusters without names', async (t) => {

@@ -9,15 +9,20 @@ const { cluster, device, pull, plug } = await open();
 // Runs in a page. Delays the lock of the leading tab, so that no tab leads for a moment.
 function leadLate() {
   const request = navigator.locks.request.bind(navigator.locks);
-  const later = (take) => async (lock) => new Promise((done) => setTimeout(done, 300)).then(() => take(lock));
-  navigator.locks.request = (name, about, take) => request(name, about, about.ifAvailable ? take : later(take));
+  const later = (take) => async (lock) =>
+    new Promise((done) => setTimeout(done, 300)).then(() => take(lock));
+  navigator.locks.request = (name, about, take) =>
+    request(name, about, about.ifAvailable ? take : later(take));
 }
 
 test('two tabs show the writes of both, also offline, and the second continues when the leading one closes', async () => {
   const context = await device();
   const leader = await tab(context, cluster.url(0));
   const other = await tab(context, cluster.url(0));
-  assert.deepEqual(await Promise.all([leader, other].map((page) => page.evaluate(() => shoal.status.leads))), [true, false]);
+  assert.deepEqual(
+    await Promise.all([leader, other].map((page) => page.evaluate(() => shoal.status.leads))),
+    [true, false],
+  );
   NODES.forEach(pull);
   await other.evaluate(() => list.counter('tabs').add(1));
   await until(leader, () => list.counter('tabs').value, 1);
@@ -86,7 +91,11 @@ test('a tab that does not lead shows its writes at once, as every tab shows them
       'replace all': () => shown.register('item').put('text'),
     };
     const plain = (_, value) => (typeof value === 'bigint' ? `${value}` : value);
-    const show = () => JSON.stringify(shown.live().value.map(({ key, value }) => [key, value]), plain);
+    const show = () =>
+      JSON.stringify(
+        shown.live().value.map(({ key, value }) => [key, value]),
+        plain,
+      );
     const wrong = [];
     for (const [name, write] of Object.entries(writes)) {
       const before = show();
@@ -120,7 +129,11 @@ test('a tab shows each of its writes once, also while the lead changes', async (
       return write;
     };
   });
-  const write = (times) => other.evaluate((times) => Promise.all(Array.from({ length: times }, write)).then(() => {}), times);
+  const write = (times) =>
+    other.evaluate(
+      (times) => Promise.all(Array.from({ length: times }, write)).then(() => {}),
+      times,
+    );
   await write(20);
   await Promise.all([write(20), leader.close()]);
   await until(next, () => shoal.status.leads, true);
@@ -149,9 +162,20 @@ test('a refused write disappears, and fails for its caller or as an unhandled re
       return note.put(large).acked.catch(({ code }) => code);
     });
     assert.equal(code, 'not_taken');
-    await until(page, () => [unhandled, list.register('refused').value === 'fits'], [['not_taken'], true]);
+    await until(page, () => [unhandled, list.register('refused').value === 'fits'], [
+      ['not_taken'],
+      true,
+    ]);
   }
-  assert.equal(await leader.evaluate(() => list.register('refused').put(large).catch(({ code }) => code)), 'not_taken');
+  assert.equal(
+    await leader.evaluate(() =>
+      list
+        .register('refused')
+        .put(large)
+        .catch(({ code }) => code),
+    ),
+    'not_taken',
+  );
 });
 
 test('a durable write that the next leading tab refuses is an unhandled rejection, and keeps its value', async () => {
@@ -159,8 +183,10 @@ test('a durable write that the next leading tab refuses is an unhandled rejectio
   // A tab leads only after `lead` was called.
   await context.addInitScript(() => {
     const request = navigator.locks.request.bind(navigator.locks);
-    const later = (take) => async (lock) => take(await new Promise((lead) => (globalThis.lead = () => lead(lock))));
-    navigator.locks.request = (name, about, take) => request(name, about, about.ifAvailable || about.mode ? take : later(take));
+    const later = (take) => async (lock) =>
+      take(await new Promise((lead) => (globalThis.lead = () => lead(lock))));
+    navigator.locks.request = (name, about, take) =>
+      request(name, about, about.ifAvailable || about.mode ? take : later(take));
   });
   const leader = await tab(context, cluster.url(0));
   const other = await tab(context, cluster.url(0));
@@ -172,7 +198,10 @@ test('a durable write that the next leading tab refuses is an unhandled rejectio
   });
   await until(other, () => typeof globalThis.lead, 'function');
   await other.evaluate(() => lead());
-  await until(other, () => [unhandled, list.register('refused late').value === null], [['not_taken'], true]);
+  await until(other, () => [unhandled, list.register('refused late').value === null], [
+    ['not_taken'],
+    true,
+  ]);
   await until(other, () => shoal.outbox.rejected.map(({ value }) => value.length), [2_000_000]);
 });
 
@@ -181,7 +210,8 @@ test('a collection stays as long as an open tab keeps it', async () => {
   const one = await tab(context, cluster.url(0));
   const two = await tab(context, cluster.url(0));
   const three = await tab(context, cluster.url(0));
-  for (const page of [one, two, three]) await page.evaluate(() => void (globalThis.held = list.live({ prefix: 'held/' })));
+  for (const page of [one, two, three])
+    await page.evaluate(() => void (globalThis.held = list.live({ prefix: 'held/' })));
   const count = () => held.value.length;
   await one.evaluate(() => list.register('held/1').put('here').acked);
   // The second release must not affect the other tabs.
@@ -193,7 +223,11 @@ test('a collection stays as long as an open tab keeps it', async () => {
   await two.evaluate(() => Promise.all([list.loaded(), list.release(), list.loaded()]));
   await one.evaluate(() => list.release());
   await three.close();
-  await until(two, async () => (await navigator.locks.query()).held.filter(({ mode }) => mode === 'shared').length, 1);
+  await until(
+    two,
+    async () => (await navigator.locks.query()).held.filter(({ mode }) => mode === 'shared').length,
+    1,
+  );
   assert.equal(await one.evaluate(count), 2);
   await two.evaluate(() => list.release());
   await until(one, count, 0);
@@ -203,9 +237,24 @@ test('a browser keeps the hull of the ranges of its open tabs', async () => {
   const context = await device();
   const one = await tab(context, cluster.url(0));
   const two = await tab(context, cluster.url(0));
-  const keep = (prefix) => shoal.documents('app/hull', { keep: { prefix } }).loaded().then(() => {});
-  const ids = () => shoal.documents('app/hull').live().value.map(({ id }) => id).join('');
-  await one.evaluate(() => Promise.all([...'abcde'].map((id) => shoal.documents('app/hull', { keep: false }).insert({ id, n: 1 }).acked)));
+  const keep = (prefix) =>
+    shoal
+      .documents('app/hull', { keep: { prefix } })
+      .loaded()
+      .then(() => {});
+  const ids = () =>
+    shoal
+      .documents('app/hull')
+      .live()
+      .value.map(({ id }) => id)
+      .join('');
+  await one.evaluate(() =>
+    Promise.all(
+      [...'abcde'].map(
+        (id) => shoal.documents('app/hull', { keep: false }).insert({ id, n: 1 }).acked,
+      ),
+    ),
+  );
   await Promise.all([one.evaluate(keep, 'b'), two.evaluate(keep, 'd')]);
   await until(one, ids, 'bcd');
   await two.evaluate(() => shoal.documents('app/hull').keep({ prefix: 'c' }));
@@ -229,15 +278,27 @@ test('a tab receives only the collections that it asks for, with their bytes unc
   const leader = await tab(context, own.url, options);
   await leader.evaluate(async () => {
     for (const name of ['pictures', 'music']) {
-      await (await shoal.collection(`app/${name}`).loaded()).register('one').put(Uint8Array.of(0, 255)).acked;
+      await (
+        await shoal.collection(`app/${name}`).loaded()
+      )
+        .register('one')
+        .put(Uint8Array.of(0, 255)).acked;
     }
   });
   NODES.forEach(pull);
   await until(leader, () => shoal.status.state === 'online', false);
   const other = await tab(context, own.url, options);
   // The browser keeps this collection, so the response needs no node.
-  assert.deepEqual(await other.evaluate(async () => [...(await shoal.collection('app/pictures', { keep: false }).register('one').get())]), [0, 255]);
-  assert.deepEqual(await other.evaluate(() => [...new Set(heard.map(({ name }) => name))]), ['list', 'pictures']);
+  assert.deepEqual(
+    await other.evaluate(async () => [
+      ...(await shoal.collection('app/pictures', { keep: false }).register('one').get()),
+    ]),
+    [0, 255],
+  );
+  assert.deepEqual(await other.evaluate(() => [...new Set(heard.map(({ name }) => name))]), [
+    'list',
+    'pictures',
+  ]);
   NODES.forEach(plug);
   own.close();
 });
@@ -276,8 +337,19 @@ test('the next leading tab reports the acknowledgement of an earlier write', asy
   const context = await device();
   const leader = await tab(context, cluster.url(0));
   const other = await tab(context, cluster.url(0));
-  await other.evaluate(() => Promise.all([list, shoal.collection('app/other', { keep: false })].map((each) => each.counter('heir').add(1).acked)));
-  const refused = () => shoal.collection('app/other', { keep: false }).set('heir').add('x').acked.catch(({ code }) => code);
+  await other.evaluate(() =>
+    Promise.all(
+      [list, shoal.collection('app/other', { keep: false })].map(
+        (each) => each.counter('heir').add(1).acked,
+      ),
+    ),
+  );
+  const refused = () =>
+    shoal
+      .collection('app/other', { keep: false })
+      .set('heir')
+      .add('x')
+      .acked.catch(({ code }) => code);
   assert.equal(await other.evaluate(refused), 'wrong_type');
   NODES.forEach(pull);
   await other.evaluate(async () => {
@@ -300,7 +372,10 @@ test('a tab that is about to be frozen lets another one lead, which serves the r
   const other = await tab(context, cluster.url(0));
   // Chromium does not freeze visible pages, so send the event that a hidden one gets.
   await leader.evaluate(() => document.dispatchEvent(new Event('freeze')));
-  assert.deepEqual(await other.evaluate(async () => (await shoal.collection('app/later').loaded()).live().value), []);
+  assert.deepEqual(
+    await other.evaluate(async () => (await shoal.collection('app/later').loaded()).live().value),
+    [],
+  );
   await until(other, () => shoal.status.leads, true);
   await other.evaluate(() => list.counter('frozen').add(1).acked);
   await leader.evaluate(() => document.dispatchEvent(new Event('resume')));
@@ -313,7 +388,8 @@ test('a logout ends the other tabs of the account as well', async () => {
   await context.addInitScript(() => {
     globalThis.BroadcastChannel = class extends BroadcastChannel {
       set onmessage(hear) {
-        super.onmessage = (event) => setTimeout(hear, event.data.type === 'dismissed' ? 300 : 0, event);
+        super.onmessage = (event) =>
+          setTimeout(hear, event.data.type === 'dismissed' ? 300 : 0, event);
       }
     };
   });
@@ -394,7 +470,10 @@ test('a logout in a tab that has just opened is refused while writes wait', asyn
   const code = await second.evaluate(async () => {
     const { open } = await import('/shoal/index.js');
     const shoal = open();
-    return shoal.logout().then(() => 'gone', ({ code }) => code);
+    return shoal.logout().then(
+      () => 'gone',
+      ({ code }) => code,
+    );
   });
   NODES.forEach(plug);
   assert.equal(code, 'pending');
@@ -407,7 +486,10 @@ test('a leading tab that stands still during a write is replaced, and its writes
   const leader = await tab(context, cluster.url(0));
   const other = await tab(context, cluster.url(0));
   // First in the middle of a commit. Then just before one, which the store must refuse.
-  for (const [stuck, next, before] of [[leader, other, 2], [other, leader, 0]]) {
+  for (const [stuck, next, before] of [
+    [leader, other, 2],
+    [other, leader, 0],
+  ]) {
     const tools = await context.newCDPSession(stuck);
     await tools.send('Debugger.enable');
     await stuck.evaluate(() => list.until(() => list.state === 'live'));
@@ -424,7 +506,11 @@ test('a leading tab that stands still during a write is replaced, and its writes
     await next.evaluate(() => list.counter('stuck').add(10).acked);
     await tools.send('Debugger.resume');
     await written;
-    await until(stuck, () => [shoal.status.leads, list.register('stuck last').siblings, shoal.outbox.rejected], [false, [3], []]);
+    await until(
+      stuck,
+      () => [shoal.status.leads, list.register('stuck last').siblings, shoal.outbox.rejected],
+      [false, [3], []],
+    );
   }
   assert.equal(await cluster.run(['counter', 'get', 'app/list/stuck']), '28');
 });
@@ -437,7 +523,10 @@ test('a tab that does not lead counts its write as pending until it is acknowled
   const seen = await other.evaluate(async () => {
     let isAcked = false;
     // Chromium stores so large a value in a file, and reads it later than others.
-    list.register('early').put(Array.from({ length: 10_000 }, Math.random)).acked.then(() => (isAcked = true));
+    list
+      .register('early')
+      .put(Array.from({ length: 10_000 }, Math.random))
+      .acked.then(() => (isAcked = true));
     const { pending } = shoal.status;
     await shoal.synced();
     return [pending, isAcked];
@@ -450,7 +539,8 @@ test('a write is taken, shown and acknowledged although either tab misses messag
   await context.addInitScript(() => {
     globalThis.BroadcastChannel = class extends BroadcastChannel {
       set onmessage(hear) {
-        super.onmessage = (event) => (globalThis.misses?.includes(event.data.type) ? undefined : hear(event));
+        super.onmessage = (event) =>
+          globalThis.misses?.includes(event.data.type) ? undefined : hear(event);
       }
     };
   });

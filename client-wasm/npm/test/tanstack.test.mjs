@@ -15,15 +15,28 @@ async function pair(t, options) {
   t.after(close);
   return replicas.map((db) => {
     const documents = db.documents('docs/issues', options);
-    return { db, documents, issues: createCollection({ ...shoalCollection(documents), startSync: true, gcTime: 0 }) };
+    return {
+      db,
+      documents,
+      issues: createCollection({ ...shoalCollection(documents), startSync: true, gcTime: 0 }),
+    };
   });
 }
 
 test('a live query follows the inserts, updates and deletes of another replica', async (t) => {
   const [ada, ben] = await pair(t);
-  const open = createLiveQueryCollection((q) => q.from({ issue: ben.issues }).where(({ issue }) => eq(issue.done, false)));
+  const open = createLiveQueryCollection((q) =>
+    q.from({ issue: ben.issues }).where(({ issue }) => eq(issue.done, false)),
+  );
   t.after(() => open.cleanup());
-  const shows = (ids) => eventually(() => open.toArray.map(({ id }) => id).sort().join('') === ids);
+  const shows = (ids) =>
+    eventually(
+      () =>
+        open.toArray
+          .map(({ id }) => id)
+          .sort()
+          .join('') === ids,
+    );
   await open.preload();
   await ada.issues.insert(['a', 'b'].map((id) => ({ id, done: false }))).isPersisted.promise;
   ada.issues.insert({ ...ada.issues.get('a'), id: 'c' });
@@ -40,7 +53,16 @@ test('a live query follows the inserts, updates and deletes of another replica',
 
 test('offline updates write only their changes, and so merge', async (t) => {
   const [ada, ben] = await pair(t);
-  ada.issues.insert({ id: 'a', title: 'old', owner: 'ada', note: 'x', tags: ['x'], place: { city: 'Oslo', zip: 1 }, more: { a: 1 }, due: null });
+  ada.issues.insert({
+    id: 'a',
+    title: 'old',
+    owner: 'ada',
+    note: 'x',
+    tags: ['x'],
+    place: { city: 'Oslo', zip: 1 },
+    more: { a: 1 },
+    due: null,
+  });
   await eventually(() => ben.issues.has('a'));
   await ada.db.offline();
   await ada.issues.update('a', (draft) => {
@@ -49,23 +71,41 @@ test('offline updates write only their changes, and so merge', async (t) => {
     delete draft.note;
   }).isPersisted.promise;
   assert.equal(ada.issues.get('a').place.city, 'Rome');
-  ben.issues.update('a', (draft) => void ((draft.title = 'new'), (draft.place.zip = 2), draft.tags.push('y')));
+  ben.issues.update(
+    'a',
+    (draft) => void ((draft.title = 'new'), (draft.place.zip = 2), draft.tags.push('y')),
+  );
   await ben.db.synced();
   await ada.db.online();
 
   await eventually(() => ben.issues.get('a').owner !== 'ada');
-  const merged = { id: 'a', title: 'new', owner: null, tags: ['x', 'y'], place: { city: 'Rome', zip: 2 }, more: {}, due: { day: 1, hour: null } };
+  const merged = {
+    id: 'a',
+    title: 'new',
+    owner: null,
+    tags: ['x', 'y'],
+    place: { city: 'Rome', zip: 2 },
+    more: {},
+    due: { day: 1, hour: null },
+  };
   assert.deepEqual(await ben.documents.get('a'), merged);
   assert.equal(ben.documents.conflicts('a'), undefined);
   assert.ok(!('note' in ben.issues.get('a')));
 });
 
 test('an invalid mutation is rolled back, and an invalid row leaves', async (t) => {
-  const schema = { '~standard': { validate: (value) => (value.title ? { value } : { issues: [{ message: 'no title' }] }) } };
+  const schema = {
+    '~standard': {
+      validate: (value) => (value.title ? { value } : { issues: [{ message: 'no title' }] }),
+    },
+  };
   const [ada, ben] = await pair(t, { schema });
   ben.issues.insert({ id: 'a', title: 'Milk' });
   await eventually(() => ada.issues.has('a') && ada.issues.isReady());
-  await assert.rejects(ada.issues.update('a', (draft) => void (draft.title = '')).isPersisted.promise, { code: 'invalid' });
+  await assert.rejects(
+    ada.issues.update('a', (draft) => void (draft.title = '')).isPersisted.promise,
+    { code: 'invalid' },
+  );
   assert.equal(ada.issues.get('a').title, 'Milk');
   ben.db.documents('docs/issues').update('a', { title: null });
   await eventually(() => !ada.issues.has('a'));
@@ -73,7 +113,12 @@ test('an invalid mutation is rolled back, and an invalid row leaves', async (t) 
 
 test('a forbidden collection fails, and recovers with access', async () => {
   let feed;
-  const documents = { state: 'forbidden', error: new Error('no grant'), subscribe: () => () => {}, onChanges: (listener) => ((feed = listener), () => {}) };
+  const documents = {
+    state: 'forbidden',
+    error: new Error('no grant'),
+    subscribe: () => () => {},
+    onChanges: (listener) => ((feed = listener), () => {}),
+  };
   const issues = createCollection({ ...shoalCollection(documents), gcTime: 0 });
   await assert.rejects(issues.preload(), /no grant/);
   feed([{ key: 'a', value: { id: 'a' } }], true);

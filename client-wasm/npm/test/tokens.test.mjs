@@ -9,11 +9,25 @@ import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start('--auth', 'on');
 after(() => cluster.stop());
-const key = new SigningKey(await cluster.run(['signing-key', 'create', 'site', '--grant', 'write:app', '--grant', 'write:core']));
+const key = new SigningKey(
+  await cluster.run([
+    'signing-key',
+    'create',
+    'site',
+    '--grant',
+    'write:app',
+    '--grant',
+    'write:core',
+  ]),
+);
 
 // Connects with the tokens of `login`, which the test can change.
 async function start(t, login) {
-  const shoal = open({ nodes: cluster.url(0), token: async () => login.user && key.sign(login.user, login.grants), account: login.user });
+  const shoal = open({
+    nodes: cluster.url(0),
+    token: async () => login.user && key.sign(login.user, login.grants),
+    account: login.user,
+  });
   t.after(() => shoal.close({ force: true }));
   await shoal.synced();
   return shoal;
@@ -23,7 +37,12 @@ test('no request carries the token of another user, and writes wait for their ow
   const login = { user: 'zoë', grants: ['write:app', 'write:core'] };
   const shoal = await start(t, login);
   login.user = 'ben';
-  const calls = [() => versioned(shoal, 'core/a/b').put(1), () => lock(shoal, 'core/a/lock'), () => shoal.collection('app').count(), () => shoal.refreshToken()];
+  const calls = [
+    () => versioned(shoal, 'core/a/b').put(1),
+    () => lock(shoal, 'core/a/lock'),
+    () => shoal.collection('app').count(),
+    () => shoal.refreshToken(),
+  ];
   for (const call of calls) await assert.rejects(call, { code: 'other_user' });
   assert.equal(shoal.status.auth, 'other-user');
 
@@ -46,8 +65,16 @@ test('a write whose response is lost is `unknown` if the user changes before it 
 
 test('an error page is no token, the issuer belongs to the account, and a refused token needs a login', async (t) => {
   assert.throws(() => open({ nodes: cluster.url(0), token: () => null }), { code: 'config' });
-  for (const [token, auth] of [['502 Bad Gateway', 'unknown'], [await key.sign('ada', []), 'other-user'], ['shoal_unknown', 'needs-login']]) {
-    const shoal = open({ nodes: cluster.url(0), account: { iss: 'https://id.example.com', sub: 'ada' }, token: () => token });
+  for (const [token, auth] of [
+    ['502 Bad Gateway', 'unknown'],
+    [await key.sign('ada', []), 'other-user'],
+    ['shoal_unknown', 'needs-login'],
+  ]) {
+    const shoal = open({
+      nodes: cluster.url(0),
+      account: { iss: 'https://id.example.com', sub: 'ada' },
+      token: () => token,
+    });
     t.after(() => shoal.close({ force: true }));
     await shoal.documents('app/drafts').insert({});
     await shoal.until(() => shoal.status.state === 'offline' && shoal.status.auth === auth);
@@ -58,9 +85,15 @@ test('an error page is no token, the issuer belongs to the account, and a refuse
 test('a new grant is used at once, by writes, reads and subscriptions', async (t) => {
   const login = { user: 'ada', grants: ['write:app/first'] };
   const shoal = await start(t, login);
-  const uses = { write: (one) => one.flag('on').enable().acked, read: (one) => one.flag('on').get(), sync: (one) => one.loaded() };
+  const uses = {
+    write: (one) => one.flag('on').enable().acked,
+    read: (one) => one.flag('on').get(),
+    sync: (one) => one.loaded(),
+  };
   for (const [name, use] of Object.entries(uses)) {
-    await assert.rejects(use(shoal.collection(`app/${name}`, { keep: false })), { code: 'forbidden' });
+    await assert.rejects(use(shoal.collection(`app/${name}`, { keep: false })), {
+      code: 'forbidden',
+    });
     login.grants.push(`write:app/${name}`);
     await use(shoal.collection(`app/${name}`, { keep: false }));
   }

@@ -1,6 +1,14 @@
 // Example programs that the TypeScript compiler checks; nothing runs them.
 
-import { add, addToSet, open, ShoalError, type Row, type StandardSchema, type Value } from 'shoal-client';
+import {
+  add,
+  addToSet,
+  open,
+  ShoalError,
+  type Row,
+  type StandardSchema,
+  type Value,
+} from 'shoal-client';
 import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { useShoal } from 'shoal-client/react';
 import { Client, Operation, UnknownOutcome } from 'shoal-client/server';
@@ -20,8 +28,16 @@ interface Thread {
 
 export async function service(): Promise<void> {
   await using shoal = new Client('http://127.0.0.1:7400', { token: async () => 'secret' });
-  const found = shoal.find<Thread>('docs/threads', { where: { 'replies.note.place.column': 1, or: [{ 'votes.ada': 1 }] }, order: 'note.title' });
-  for await (const row of found) await shoal.patch<Thread>(['docs', 'threads', row.key], { votes: { ada: Operation.counterAdd(1) } }, { after: row });
+  const found = shoal.find<Thread>('docs/threads', {
+    where: { 'replies.note.place.column': 1, or: [{ 'votes.ada': 1 }] },
+    order: 'note.title',
+  });
+  for await (const row of found)
+    await shoal.patch<Thread>(
+      ['docs', 'threads', row.key],
+      { votes: { ada: Operation.counterAdd(1) } },
+      { after: row },
+    );
   // @ts-expect-error no such field
   shoal.find<Thread>('docs/threads', { where: { 'replies.note.titel': 'a' } });
   // @ts-expect-error nor in a branch
@@ -31,12 +47,22 @@ export async function service(): Promise<void> {
   // @ts-expect-error nor to add up
   shoal.aggregate<Note>('docs/notes', { sum: ['column'] });
   shoal.select('docs/any', ['a.b'], { where: { c: 1 }, order: 'd' });
-  await shoal.put('app/a/b', 1).catch((error) => (error instanceof UnknownOutcome && error.write ? shoal.repeat(error.write) : null));
+  await shoal
+    .put('app/a/b', 1)
+    .catch((error) =>
+      error instanceof UnknownOutcome && error.write ? shoal.repeat(error.write) : null,
+    );
 }
 
 export async function example(): Promise<number> {
-  const shoal = open({ nodes: ['http://127.0.0.1:7400'], account: { iss: 'a', sub: 'b' }, token: async () => 'secret' });
-  const list = await shoal.collection('app/list').loaded({ signal: AbortSignal.timeout(5000), onProgress: (keys) => console.log(keys + 1) });
+  const shoal = open({
+    nodes: ['http://127.0.0.1:7400'],
+    account: { iss: 'a', sub: 'b' },
+    token: async () => 'secret',
+  });
+  const list = await shoal
+    .collection('app/list')
+    .loaded({ signal: AbortSignal.timeout(5000), onProgress: (keys) => console.log(keys + 1) });
 
   const note = list.register<Note>('note');
   await note.put({ title: 'a' });
@@ -56,21 +82,36 @@ export async function example(): Promise<number> {
   // @ts-expect-error a card has a title
   cards.insert({ id });
   cards.onChanges((rows) => rows[0]?.value?.done);
-  console.log(useShoal(cards.live())[0]?.done, useShoal(shoal.groups.mine)?.[0]?.role, useShoal(shoal.outbox)[0]?.path);
+  console.log(
+    useShoal(cards.live())[0]?.done,
+    useShoal(shoal.groups.mine)?.[0]?.role,
+    useShoal(shoal.outbox)[0]?.path,
+  );
   await cards.update(id, { title: 'b', place: { column: add(1), tags: addToSet('x') } });
   await cards.update(id, { place: null });
   await shoal.documents('docs/any').update(id, { votes: add(), nested: { id: 1n, gone: null } });
   // @ts-expect-error a title is not a counter
   await cards.update(id, { title: add(1) });
-  const page = await shoal.collection<Note>('app').find({ where: { 'place.column': { lt: 3 } }, order: 'title' });
-  console.log(page.rows[0]?.collection, useShoal(cards.live(id))?.title, await list.count({ cursor: page.cursor }));
+  const page = await shoal
+    .collection<Note>('app')
+    .find({ where: { 'place.column': { lt: 3 } }, order: 'title' });
+  console.log(
+    page.rows[0]?.collection,
+    useShoal(cards.live(id))?.title,
+    await list.count({ cursor: page.cursor }),
+  );
   // @ts-expect-error the operator is `le`
   list.live({ where: { due: { lte: 3 } } });
   const either = { or: [{ title: 'a' }, { 'place.column': { lt: 3 } }] };
-  (await cards.find({ where: either, select: 'place.tags' })).rows[0]?.fields.place?.tags?.map((tag) => tag.length);
+  (await cards.find({ where: either, select: 'place.tags' })).rows[0]?.fields.place?.tags?.map(
+    (tag) => tag.length,
+  );
   // @ts-expect-error selected fields are no document
   cards.insert(useShoal(cards.live({ select: ['title'] }))[0]!);
-  console.log(useShoal(cards.live({ sum: 'place.column' })).sum['place.column'], (await list.aggregate({ where: either, min: ['a'], max: 'b' })).min.a);
+  console.log(
+    useShoal(cards.live({ sum: 'place.column' })).sum['place.column'],
+    (await list.aggregate({ where: either, min: ['a'], max: 'b' })).min.a,
+  );
   // @ts-expect-error aggregates have no rows
   await cards.find({ sum: 'place.column' });
   // @ts-expect-error no such field
@@ -78,7 +119,10 @@ export async function example(): Promise<number> {
   cards.live({ where: { id: { prefix: 'a' } }, order: 'done' });
   shoal.documents<Note & { id: string }>('docs/notes').live({ where: { id: 'a' }, order: 'title' });
   shoal.documents('docs/any').live({ where: { anything: 1 }, order: 'other' });
-  await versioned<Note>(shoal, 'core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
+  await versioned<Note>(shoal, 'core/notes/a').patch(
+    { place: { column: 2 } },
+    { where: { title: 'a' } },
+  );
 
   const visits = list.counter('visits');
   await visits.add(1).acked;
@@ -87,10 +131,15 @@ export async function example(): Promise<number> {
   const first: string | undefined = [...(tags.value ?? [])][0];
   await list.map('milk').counter('wanted').add();
 
-  const rows: readonly Row<{ wanted: number }>[] = shoal.collection<{ wanted: number }>('app/list').live({ prefix: 'item/', limit: 10 }).value;
+  const rows: readonly Row<{ wanted: number }>[] = shoal
+    .collection<{ wanted: number }>('app/list')
+    .live({ prefix: 'item/', limit: 10 }).value;
   for await (const sum of visits) if (sum === 3 || first === 'x') break;
   try {
-    await shoal.collection('app/other', { keep: false }).register('k').get({ signal: AbortSignal.timeout(5000) });
+    await shoal
+      .collection('app/other', { keep: false })
+      .register('k')
+      .get({ signal: AbortSignal.timeout(5000) });
     const cache = shoal.collection('cache');
     await cache.register('page').put('cached');
   } catch (error) {
@@ -99,12 +148,27 @@ export async function example(): Promise<number> {
   const notes: readonly Note[] = useShoal(note, () => note.siblings);
   console.log(anything, notes.length, useShoal(note)?.title, shoal.outbox.rejected[0]?.value);
   const lease = await lock(shoal, 'core/locks/a', { seconds: 30 });
-  await versioned<string[]>(shoal, 'core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
+  await versioned<string[]>(shoal, 'core/lists/a')
+    .fenced(lease.fence)
+    .update((items = []) => [...items, 'a']);
   const [stock] = await snapshot<number>(shoal, ['core/stock/a']);
-  await commit(shoal, [{ at: 'core/stock/a', check: true, if_version: stock.version }, { at: ['core', 'carts', 'a'], put: [], expires_in: 60 }]);
-  await transaction(shoal, async (tx) => tx.add('core/stock/b', (await tx.get<number>('core/stock/a')) ?? 0, { most: 9 }));
-  for await (const { value } of versioned<number>(shoal, 'core/stock/a').watch({ signal: lease.signal })) value?.toFixed();
-  if (useShoal(list) === 'forbidden' || useShoal(shoal).auth === 'needs-login' || list.error?.retryable) await shoal.refreshToken();
+  await commit(shoal, [
+    { at: 'core/stock/a', check: true, if_version: stock.version },
+    { at: ['core', 'carts', 'a'], put: [], expires_in: 60 },
+  ]);
+  await transaction(shoal, async (tx) =>
+    tx.add('core/stock/b', (await tx.get<number>('core/stock/a')) ?? 0, { most: 9 }),
+  );
+  for await (const { value } of versioned<number>(shoal, 'core/stock/a').watch({
+    signal: lease.signal,
+  }))
+    value?.toFixed();
+  if (
+    useShoal(list) === 'forbidden' ||
+    useShoal(shoal).auth === 'needs-login' ||
+    list.error?.retryable
+  )
+    await shoal.refreshToken();
   await shoal.logout({ force: true });
   return rows.length;
 }

@@ -14,7 +14,9 @@ const browsers = [];
 
 before(async () => {
   cluster = await Cluster.start('--auth', 'on');
-  const key = new SigningKey(await cluster.run(['signing-key', 'create', 'shop', '--grant', 'write:app/user']));
+  const key = new SigningKey(
+    await cluster.run(['signing-key', 'create', 'shop', '--grant', 'write:app/user']),
+  );
   // Here the query names the user. A real backend uses its login session.
   backend = createServer(async ({ url }, response) => {
     const user = new URL(url, 'http://localhost').searchParams.get('user');
@@ -36,12 +38,15 @@ async function login(user, node, context) {
   if (!context) browsers.push((context = await browser()));
   const page = await context.newPage();
   await page.goto(`${cluster.url(node)}/shoal/demo/blank.html`);
-  await page.evaluate(async ([user, tokens]) => {
-    const { open } = await import('/shoal/index.js');
-    const token = () => fetch(`${tokens}/?user=${user}`).then((response) => response.text());
-    globalThis.shoal = open({ account: user, token });
-    globalThis.mine = await shoal.collection(`app/user:${user}`).loaded();
-  }, [user, `http://127.0.0.1:${backend.address().port}`]);
+  await page.evaluate(
+    async ([user, tokens]) => {
+      const { open } = await import('/shoal/index.js');
+      const token = () => fetch(`${tokens}/?user=${user}`).then((response) => response.text());
+      globalThis.shoal = open({ account: user, token });
+      globalThis.mine = await shoal.collection(`app/user:${user}`).loaded();
+    },
+    [user, `http://127.0.0.1:${backend.address().port}`],
+  );
   return page;
 }
 
@@ -55,7 +60,10 @@ test('users read and write their own data, with tokens that expire every few sec
 
   const refused = await bob.evaluate(async () => {
     const write = shoal.collection('app/user:ada', { keep: false }).counter('visits').add(100);
-    return write.acked.then(() => 'taken', (error) => error.code);
+    return write.acked.then(
+      () => 'taken',
+      (error) => error.code,
+    );
   });
   assert.equal(refused, 'forbidden');
   await until(bob, () => shoal.outbox.rejected.length, 1);
@@ -73,7 +81,10 @@ test('the next user of a browser gets another store', async () => {
   const ada = await login('cleo', 0);
   await ada.evaluate(() => mine.register('secret').put('hers'));
   const dan = await login('dan', 0, ada.context());
-  const seen = await dan.evaluate(async () => [mine.live().value.length, (await indexedDB.databases()).length]);
+  const seen = await dan.evaluate(async () => [
+    mine.live().value.length,
+    (await indexedDB.databases()).length,
+  ]);
   assert.deepEqual(seen, [0, 2]);
 });
 
@@ -115,13 +126,23 @@ test('a page without a token shows why it gets no data', async () => {
     const { open } = await import('/shoal/index.js');
     globalThis.shoal = open();
   });
-  await until(page, () => [shoal.status.auth, /not authenticated/.test(shoal.status.problem)], ['needs-login', true]);
+  await until(page, () => [shoal.status.auth, /not authenticated/.test(shoal.status.problem)], [
+    'needs-login',
+    true,
+  ]);
 });
 
 test('a collection that the token does not allow to read fails with `forbidden`', async () => {
   const page = await login('eve', 0);
   const codes = await page.evaluate(async () => {
-    const sync = () => shoal.collection('app/user:ada').loaded().then(() => 'open', ({ code }) => code);
+    const sync = () =>
+      shoal
+        .collection('app/user:ada')
+        .loaded()
+        .then(
+          () => 'open',
+          ({ code }) => code,
+        );
     // Twice, because a refusal must not affect the next call.
     return [await sync(), await sync()];
   });
@@ -142,7 +163,11 @@ test('a page whose token was revoked fetches another one, and gets all later cha
     globalThis.news = await shoal.collection('app/news').loaded();
   }, first);
   const listed = await cluster.run(['token', 'list']);
-  await cluster.run(['token', 'revoke', listed.match(/^.*\bfirst\b.*$/m)[0].match(/\b[0-9a-f]{16}\b/)[0]]);
+  await cluster.run([
+    'token',
+    'revoke',
+    listed.match(/^.*\bfirst\b.*$/m)[0].match(/\b[0-9a-f]{16}\b/)[0],
+  ]);
   await page.evaluate((token) => (globalThis.token = token), second);
   for (const text of ['one', 'two', 'three']) {
     await cluster.run(['put', 'app/news/last', JSON.stringify(text)]);
@@ -152,5 +177,6 @@ test('a page whose token was revoked fetches another one, and gets all later cha
 
 test('a name in a grant cannot stand for another user', () => {
   assert.equal(grant`write:app/user:${'%61da'}`, 'write:app/user:%2561da');
-  for (const name of ['ada:x', 'ada/x', '*', '', undefined]) assert.throws(() => grant`write:app/user:${name}`, TypeError);
+  for (const name of ['ada:x', 'ada/x', '*', '', undefined])
+    assert.throws(() => grant`write:app/user:${name}`, TypeError);
 });

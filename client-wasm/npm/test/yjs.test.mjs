@@ -22,13 +22,26 @@ async function replicas(t) {
 }
 
 // Opens a document. `intercept(key, put, bytes)` runs in place of each put.
-async function editor(t, db, { name = 'a', doc = new Y.Doc(), intercept = (_, put) => put(), ...options } = {}) {
+async function editor(
+  t,
+  db,
+  { name = 'a', doc = new Y.Doc(), intercept = (_, put) => put(), ...options } = {},
+) {
   const texts = db.collection(`docs/texts:${t.name.replace(/\W/g, '')}`);
-  const register = (key) => ({ value: texts.register(key).value, put: (bytes) => intercept(key, () => texts.register(key).put(bytes), bytes) });
-  const watched = new Proxy(texts, { get: (_, name) => (name === 'register' ? register : (texts[name].bind?.(texts) ?? texts[name])) });
+  const register = (key) => ({
+    value: texts.register(key).value,
+    put: (bytes) => intercept(key, () => texts.register(key).put(bytes), bytes),
+  });
+  const watched = new Proxy(texts, {
+    get: (_, name) => (name === 'register' ? register : (texts[name].bind?.(texts) ?? texts[name])),
+  });
   const text = doc.getText();
   const errors = [];
-  const provider = new ShoalProvider(watched, name, doc, { intervalMs: NEVER_MS, onError: (error) => errors.push(error), ...options });
+  const provider = new ShoalProvider(watched, name, doc, {
+    intervalMs: NEVER_MS,
+    onError: (error) => errors.push(error),
+    ...options,
+  });
   t.after(provider.destroy);
   await provider.loaded();
   const type = (more) => (text.insert(text.length, more), provider.flush());
@@ -41,7 +54,9 @@ async function editor(t, db, { name = 'a', doc = new Y.Doc(), intercept = (_, pu
 async function fill({ texts }, name = 'filler') {
   const doc = new Y.Doc();
   const writes = [];
-  doc.on('update', (update) => writes.push(texts.register(`a/u${name}${writes.length}.0.1`).put(update).acked));
+  doc.on('update', (update) =>
+    writes.push(texts.register(`a/u${name}${writes.length}.0.1`).put(update).acked),
+  );
   for (let count = 0; count < 100; count++) doc.getText(name).insert(0, 'x');
   await Promise.all(writes);
   // A new feed catches up after the provider's.
@@ -49,9 +64,11 @@ async function fill({ texts }, name = 'filler') {
 }
 
 // Returns a write that is durable at once, and reaches nodes after `promise`.
-const delayed = (promise, put) => Object.assign(Promise.resolve(), { acked: promise.then(() => put().acked) });
+const delayed = (promise, put) =>
+  Object.assign(Promise.resolve(), { acked: promise.then(() => put().acked) });
 const isSnapshot = (key) => key.startsWith('a/s');
-const compacted = (one) => eventually(async () => (await one.keys()).length < 10 && one.db.status.pending === 0);
+const compacted = (one) =>
+  eventually(async () => (await one.keys()).length < 10 && one.db.status.pending === 0);
 
 test('keystrokes share keys, and nothing stays behind in the provider', async (t) => {
   const [db, other] = await replicas(t);
@@ -74,7 +91,8 @@ test('keystrokes share keys, and nothing stays behind in the provider', async (t
 test('writers who were offline merge, and compact at the same time', async (t) => {
   const [first, second, third] = await replicas(t);
   const held = [];
-  const intercept = (key, put) => (isSnapshot(key) ? { acked: new Promise((go) => held.push(go)).then(() => put().acked) } : put());
+  const intercept = (key, put) =>
+    isSnapshot(key) ? { acked: new Promise((go) => held.push(go)).then(() => put().acked) } : put();
   const ada = await editor(t, first, { intercept });
   const ben = await editor(t, second, { intercept });
   await fill(ada);
@@ -90,7 +108,10 @@ test('writers who were offline merge, and compact at the same time', async (t) =
   await compacted(ben);
   await eventually(() => ben.text.length === 6);
   await ben.type('!');
-  assert.ok((await ada.keys()).length > 100, 'nothing is deleted before the snapshot is acknowledged');
+  assert.ok(
+    (await ada.keys()).length > 100,
+    'nothing is deleted before the snapshot is acknowledged',
+  );
   await first.online();
   await compacted(ada);
   await second.synced();
@@ -117,10 +138,15 @@ test('edits that nodes delay share few writes, and are in the stash until then',
   const [db, other] = await replicas(t);
   const written = [];
   const stashed = new Map();
-  db.stash = { add: (_, key, bytes, write) => (stashed.set(key, bytes), write.then(() => stashed.delete(key))) };
+  db.stash = {
+    add: (_, key, bytes, write) => (stashed.set(key, bytes), write.then(() => stashed.delete(key))),
+  };
   let resume;
   const resumed = new Promise((go) => (resume = go));
-  const ada = await editor(t, db, { intervalMs: 0, intercept: (_, put, bytes) => (written.push(bytes), delayed(resumed, put)) });
+  const ada = await editor(t, db, {
+    intervalMs: 0,
+    intercept: (_, put, bytes) => (written.push(bytes), delayed(resumed, put)),
+  });
   const recovered = () => {
     const doc = new Y.Doc();
     for (const bytes of [...written, ...stashed.values()]) Y.applyUpdate(doc, bytes);
@@ -179,13 +205,21 @@ test('malformed rows are skipped and kept', async (t) => {
   const ada = await editor(t, db);
   const doc = new Y.Doc();
   doc.getText().insert(0, 'cut');
-  const rows = { 'a/u1.0.1': Y.encodeStateAsUpdate(doc).slice(0, -1), 'a/u2.0.1': { a: 1 }, 'a/u3.0.99999999999': Uint8Array.of(1), 'a/x': 1 };
+  const rows = {
+    'a/u1.0.1': Y.encodeStateAsUpdate(doc).slice(0, -1),
+    'a/u2.0.1': { a: 1 },
+    'a/u3.0.99999999999': Uint8Array.of(1),
+    'a/x': 1,
+  };
   for (const [key, value] of Object.entries(rows)) ada.texts.register(key).put(value);
   await fill(ada);
   await ada.type('good');
   await compacted(ada);
   assert.equal(ada.text.toString(), 'good');
-  assert.deepEqual((await ada.keys()).filter((key) => key in rows), Object.keys(rows));
+  assert.deepEqual(
+    (await ada.keys()).filter((key) => key in rows),
+    Object.keys(rows),
+  );
   assert.match(ada.errors[0].message, /a\/u1 is not a Yjs update/);
 });
 
@@ -208,7 +242,8 @@ test('earlier content is stored once, and viewers write nothing', async (t) => {
 test('an edit that the browser could not store goes with the next one', async (t) => {
   const [db, other] = await replicas(t);
   let isFull = true;
-  const failure = (promise = Promise.reject({ code: 'storage' })) => Object.assign(promise, { acked: promise });
+  const failure = (promise = Promise.reject({ code: 'storage' })) =>
+    Object.assign(promise, { acked: promise });
   const ada = await editor(t, db, { intercept: (_, put) => (isFull ? failure() : put()) });
   await assert.rejects(ada.type('one'), { code: 'storage' });
   isFull = false;
@@ -219,7 +254,8 @@ test('an edit that the browser could not store goes with the next one', async (t
 test('an edit that fails after it was durable goes with the next one', async (t) => {
   const [db, other] = await replicas(t);
   let isFull = true;
-  const failure = () => Object.assign(Promise.resolve(), { acked: Promise.reject({ code: 'not_taken' }) });
+  const failure = () =>
+    Object.assign(Promise.resolve(), { acked: Promise.reject({ code: 'not_taken' }) });
   const ada = await editor(t, db, { intercept: (_, put) => (isFull ? failure() : put()) });
   await ada.type('one');
   isFull = false;
@@ -230,7 +266,10 @@ test('an edit that fails after it was durable goes with the next one', async (t)
 test('an edit that is discarded while a later one waits follows that one', async (t) => {
   const [db, other] = await replicas(t);
   const waiting = [];
-  const intercept = (_, put) => (waiting.length < 2 ? delayed(new Promise((go, refuse) => waiting.push({ go, refuse })), put) : put());
+  const intercept = (_, put) =>
+    waiting.length < 2
+      ? delayed(new Promise((go, refuse) => waiting.push({ go, refuse })), put)
+      : put();
   const ada = await editor(t, db, { intercept });
   await ada.type('one');
   await ada.type(' two');
@@ -244,7 +283,8 @@ test('clearing a document leaves those whose names begin with its name', async (
   const names = ['a', 'a/b', 'ab'];
   for (const name of names) await (await editor(t, db, { name })).type(name);
   await clearDocument((await editor(t, db)).texts, 'a');
-  for (const name of names) assert.equal((await editor(t, db, { name })).text.toString(), name === 'a' ? '' : name);
+  for (const name of names)
+    assert.equal((await editor(t, db, { name })).text.toString(), name === 'a' ? '' : name);
 });
 
 let started;
@@ -254,12 +294,26 @@ after(async () => (await started)?.stop());
 // Returns a client of real nodes. `may(right)` changes its grant.
 async function user(t) {
   const cluster = await (started ??= Cluster.start('--auth', 'on'));
-  signingKey ??= new SigningKey(await cluster.run(['signing-key', 'create', 'texts', '--grant', 'write:docs/texts']));
+  signingKey ??= new SigningKey(
+    await cluster.run(['signing-key', 'create', 'texts', '--grant', 'write:docs/texts']),
+  );
   let right = 'write';
-  const db = open({ nodes: cluster.url(), account: 'ada', token: () => signingKey.sign('ada', [`${right}:docs/texts`]) });
+  const db = open({
+    nodes: cluster.url(),
+    account: 'ada',
+    token: () => signingKey.sign('ada', [`${right}:docs/texts`]),
+  });
   t.after(() => db.close());
   // Another node may not know the key yet.
-  db.may = (next) => ((right = next), eventually(() => db.refreshToken().then(() => true, () => false)));
+  db.may = (next) => (
+    (right = next),
+    eventually(() =>
+      db.refreshToken().then(
+        () => true,
+        () => false,
+      ),
+    )
+  );
   await db.may(right);
   return db;
 }
@@ -273,7 +327,10 @@ test('an edit may exceed the limit of values, and is not rewritten with small on
   await fill(ada);
   await ada.type('!');
   await compacted(ada);
-  assert.deepEqual((await ada.keys()).filter((key) => parts.includes(key)), parts);
+  assert.deepEqual(
+    (await ada.keys()).filter((key) => parts.includes(key)),
+    parts,
+  );
   await (await editor(t, await user(t))).shows(`${long}!`);
 });
 
@@ -305,8 +362,14 @@ for (const fate of ['listed', 'discarded', 'closed']) {
 
 test('a refused snapshot deletes nothing, and is not shown to the user', async (t) => {
   const db = await user(t);
-  const refused = (put) => db.may('read').then(() => put().acked).finally(() => db.may('write'));
-  const ada = await editor(t, db, { intercept: (key, put) => (isSnapshot(key) ? { acked: refused(put) } : put()) });
+  const refused = (put) =>
+    db
+      .may('read')
+      .then(() => put().acked)
+      .finally(() => db.may('write'));
+  const ada = await editor(t, db, {
+    intercept: (key, put) => (isSnapshot(key) ? { acked: refused(put) } : put()),
+  });
   await fill(ada);
   await ada.type('one');
   await eventually(() => ada.errors.length > 0 && db.outbox.rejected.length === 0);

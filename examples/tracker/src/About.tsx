@@ -26,16 +26,26 @@ export function About({ project: { id, pages, isAdmin, isPublic } }: { project: 
   return (
     <section className="page">
       <Form name="about" save={({ name, text }) => pages.insert({ id: 'about', name, text })}>
-        <label>Name <input name="name" defaultValue={about?.name} required /></label>
-        <label>Introduction <textarea name="text" rows={6} defaultValue={about?.text} /></label>
+        <label>
+          Name <input name="name" defaultValue={about?.name} required />
+        </label>
+        <label>
+          Introduction <textarea name="text" rows={6} defaultValue={about?.text} />
+        </label>
         <button className="primary">Save</button>
       </Form>
       <h3>Public page</h3>
-      <p className="hint">It shows the name and the introduction without a login. Issues stay private.</p>
+      <p className="hint">
+        It shows the name and the introduction without a login. Issues stay private.
+      </p>
       <div className="row">
-        <button onClick={() => db.groups.publish(id, !isPublic)}>{isPublic ? 'Unpublish' : 'Publish'}</button>
+        <button onClick={() => db.groups.publish(id, !isPublic)}>
+          {isPublic ? 'Unpublish' : 'Publish'}
+        </button>
         {isPublic && <a href={linkTo(`public/${id}`)}>Open the public page</a>}
-        <button className="quiet danger" onClick={remove}>Delete project</button>
+        <button className="quiet danger" onClick={remove}>
+          Delete project
+        </button>
       </div>
     </section>
   );

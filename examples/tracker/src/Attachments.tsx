@@ -36,10 +36,16 @@ export function Attachments({ project, issue }: { project: Project; issue: strin
           return (
             <li key={id}>
               {type.startsWith('image/') && <Preview project={project} id={id} />}
-              <button className="name" onClick={() => download(id, name)}>{name}</button>
+              <button className="name" onClick={() => download(id, name)}>
+                {name}
+              </button>
               {upload && <span className="tag">{upload.error?.message ?? 'unsent'}</span>}
               {upload?.error && <button onClick={() => files.retry(id)}>Upload again</button>}
-              {canEdit && <button className="quiet" onClick={() => detach(project, id)}>Detach</button>}
+              {canEdit && (
+                <button className="quiet" onClick={() => detach(project, id)}>
+                  Detach
+                </button>
+              )}
             </li>
           );
         })}
@@ -47,7 +53,12 @@ export function Attachments({ project, issue }: { project: Project; issue: strin
       {canEdit && (
         <label>
           + Attach files
-          <input type="file" multiple aria-label="Attach files" onChange={({ target }) => attach(target)} />
+          <input
+            type="file"
+            multiple
+            aria-label="Attach files"
+            onChange={({ target }) => attach(target)}
+          />
         </label>
       )}
     </section>

@@ -18,7 +18,9 @@ export function Comments({ project, issue }: { project: Project; issue: string }
             <Person project={project} user={ownerOf(id)} />
             <Time ms={created} />
             {canEdit && (isAdmin || ownerOf(id) === me) && (
-              <button className="quiet" onClick={() => comments.delete(id)}>Delete</button>
+              <button className="quiet" onClick={() => comments.delete(id)}>
+                Delete
+              </button>
             )}
           </div>
           <p>{text}</p>
@@ -26,7 +28,13 @@ export function Comments({ project, issue }: { project: Project; issue: string }
       ))}
       {canEdit && (
         <Form name="comment" save={({ text }) => add(text)}>
-          <input name="text" aria-label="Comment" placeholder="Write a comment" autoComplete="off" required />
+          <input
+            name="text"
+            aria-label="Comment"
+            placeholder="Write a comment"
+            autoComplete="off"
+            required
+          />
           <button>Send</button>
         </Form>
       )}

@@ -9,7 +9,13 @@ import { yCollab, yUndoManagerKeymap } from 'y-codemirror.next';
 import * as Y from 'yjs';
 import type { Project } from './model';
 
-export default function Description({ project: { texts, canEdit }, issue }: { project: Project; issue: string }) {
+export default function Description({
+  project: { texts, canEdit },
+  issue,
+}: {
+  project: Project;
+  issue: string;
+}) {
   const parent = useRef<HTMLDivElement>(null);
 
   useEffect(() => {

@@ -11,7 +11,9 @@ export function Welcome({ isInvited }: { isInvited: boolean }) {
       <img src="icon.svg" alt="" width="56" />
       <h1>{isInvited ? 'You are invited to a project' : 'Tracker'}</h1>
       <p>Plan work with your team, with or without a network.</p>
-      <button className="primary" onClick={signIn}>Sign in</button>
+      <button className="primary" onClick={signIn}>
+        Sign in
+      </button>
     </main>
   );
 }
@@ -45,7 +47,9 @@ export function Join({ code }: { code: string }) {
   return (
     <Message title="You are invited to a project">
       <p>Its members will see your name.</p>
-      <button className="primary" onClick={join}>Join</button>
+      <button className="primary" onClick={join}>
+        Join
+      </button>
     </Message>
   );
 }

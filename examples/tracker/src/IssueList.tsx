@@ -12,19 +12,33 @@ export function IssueList({ project, current }: { project: Project; current?: st
   const [search, setSearch] = useState('');
   const [limit, setLimit] = useState(PAGE);
 
-  const rows = useShoal(issues.live({ where: state === 'all' ? {} : { state }, order: 'created', reverse: true }));
+  const rows = useShoal(
+    issues.live({ where: state === 'all' ? {} : { state }, order: 'created', reverse: true }),
+  );
   const found = rows.filter(({ title }) => title.toLowerCase().includes(search.toLowerCase()));
-  const create = (title: string) => issues.insert({ title, state: 'open', priority: 'normal', created: Date.now() });
+  const create = (title: string) =>
+    issues.insert({ title, state: 'open', priority: 'normal', created: Date.now() });
 
   return (
     <section className="issues">
       <div className="row">
-        <input aria-label="Search" placeholder="Search" value={search} onChange={(e) => setSearch(e.target.value)} />
+        <input
+          aria-label="Search"
+          placeholder="Search"
+          value={search}
+          onChange={(e) => setSearch(e.target.value)}
+        />
         <Select label="Filter" options={['all', ...STATES]} value={state} onChange={setState} />
       </div>
       {project.canEdit && (
         <Form name="issue" save={({ title }) => create(title)}>
-          <input name="title" aria-label="New issue" placeholder="New issue" autoComplete="off" required />
+          <input
+            name="title"
+            aria-label="New issue"
+            placeholder="New issue"
+            autoComplete="off"
+            required
+          />
           <button className="primary">Add</button>
         </Form>
       )}

@@ -31,7 +31,9 @@ export function IssuePage({ project, id }: { project: Project; id: string }) {
 
   return (
     <section className="issue">
-      <a className="back" href={`#/project/${project.id}`}>← All issues</a>
+      <a className="back" href={`#/project/${project.id}`}>
+        ← All issues
+      </a>
       <fieldset disabled={!project.canEdit}>
         <input
           className="title"
@@ -42,17 +44,28 @@ export function IssuePage({ project, id }: { project: Project; id: string }) {
           onBlur={rename}
         />
         <div className="row">
-          <Select label="State" options={STATES} value={issue.state} onChange={(state) => issues.update(id, { state })} />
+          <Select
+            label="State"
+            options={STATES}
+            value={issue.state}
+            onChange={(state) => issues.update(id, { state })}
+          />
           <Select
             label="Priority"
             options={PRIORITIES}
             value={issue.priority}
             onChange={(priority) => issues.update(id, { priority })}
           />
-          {project.canEdit && <button className="quiet" onClick={remove}>Delete issue</button>}
+          {project.canEdit && (
+            <button className="quiet" onClick={remove}>
+              Delete issue
+            </button>
+          )}
         </div>
       </fieldset>
-      <Suspense><Description project={project} issue={id} /></Suspense>
+      <Suspense>
+        <Description project={project} issue={id} />
+      </Suspense>
       <Attachments project={project} issue={id} />
       <Comments project={project} issue={id} />
     </section>

@@ -21,10 +21,13 @@ export function Members({ project }: { project: Project }) {
   }, [id, isOnline, isAdmin, people.length]);
 
   const setRole = (user: string, role: string) => db.groups.setRole(id, user, role).then(reload);
-  const remove = (user: string) => confirm('Remove this member, and end all open links?') && db.groups.remove(id, user).then(reload);
+  const remove = (user: string) =>
+    confirm('Remove this member, and end all open links?') &&
+    db.groups.remove(id, user).then(reload);
   const leave = () => confirm('Leave this project?') && db.groups.leave(id);
 
-  if (!group) return <Message title={isOnline ? 'Loading…' : 'Members are shown when you are online'} />;
+  if (!group)
+    return <Message title={isOnline ? 'Loading…' : 'Members are shown when you are online'} />;
   return (
     <fieldset className="page" disabled={!isOnline}>
       <h3>Members</h3>
@@ -32,10 +35,23 @@ export function Members({ project }: { project: Project }) {
         {group.members.map(({ user, role }) => (
           <li key={user}>
             <Person project={project} user={user} />
-            {user === me && <button className="quiet" onClick={leave}>Leave</button>}
-            {user !== me && isAdmin && <button className="quiet" onClick={() => remove(user)}>Remove</button>}
+            {user === me && (
+              <button className="quiet" onClick={leave}>
+                Leave
+              </button>
+            )}
+            {user !== me && isAdmin && (
+              <button className="quiet" onClick={() => remove(user)}>
+                Remove
+              </button>
+            )}
             <fieldset disabled={!isAdmin}>
-              <Select label="Role" options={ROLES} value={role} onChange={(role) => setRole(user, role)} />
+              <Select
+                label="Role"
+                options={ROLES}
+                value={role}
+                onChange={(role) => setRole(user, role)}
+              />
             </fieldset>
           </li>
         ))}
@@ -54,7 +70,11 @@ function useKeys({ path }: { path: string }) {
 
 // Owned keys outlast a membership, and count toward the project's quota.
 function FormerMembers({ project, group }: { project: Project; group: Group }) {
-  const entries = [...useKeys(project.comments), ...useKeys(project.votes), ...useKeys(project.people)];
+  const entries = [
+    ...useKeys(project.comments),
+    ...useKeys(project.votes),
+    ...useKeys(project.people),
+  ];
   const users = new Set(entries.map(({ key }) => ownerOf(key)));
   for (const { user } of group.members) users.delete(user);
 
@@ -63,18 +83,22 @@ function FormerMembers({ project, group }: { project: Project; group: Group }) {
     for (const { source, key } of entries) if (ownerOf(key) === user) await source.delete(key);
   }
 
-  return users.size > 0 && (
-    <>
-      <h3>Former members</h3>
-      <ul className="list">
-        {[...users].map((user) => (
-          <li key={user}>
-            <Person project={project} user={user} />
-            <button className="quiet" onClick={() => erase(user)}>Erase</button>
-          </li>
-        ))}
-      </ul>
-    </>
+  return (
+    users.size > 0 && (
+      <>
+        <h3>Former members</h3>
+        <ul className="list">
+          {[...users].map((user) => (
+            <li key={user}>
+              <Person project={project} user={user} />
+              <button className="quiet" onClick={() => erase(user)}>
+                Erase
+              </button>
+            </li>
+          ))}
+        </ul>
+      </>
+    )
   );
 }
 
@@ -92,22 +116,35 @@ function Invitations({ group, reload }: { group: Group; reload: () => Promise<vo
   return (
     <>
       <h3>Invitations</h3>
-      <p className="hint">A link admits one person. Viewers read and vote, editors write, and admins manage members.</p>
+      <p className="hint">
+        A link admits one person. Viewers read and vote, editors write, and admins manage members.
+      </p>
       <div className="row">
         <Select label="Invite as" options={ROLES} value={role} onChange={setRole} />
-        <button className="primary" onClick={invite}>Create link</button>
+        <button className="primary" onClick={invite}>
+          Create link
+        </button>
       </div>
       {link && (
         <div className="row">
-          <input aria-label="Invitation link" readOnly value={link} onFocus={({ target }) => target.select()} />
+          <input
+            aria-label="Invitation link"
+            readOnly
+            value={link}
+            onFocus={({ target }) => target.select()}
+          />
           <button onClick={() => navigator.clipboard.writeText(link)}>Copy</button>
         </div>
       )}
       <ul className="list">
         {group.invitations?.map(({ id, role, expires_at_ms }) => (
           <li key={id}>
-            <span>Link for one {role}, valid until <Time ms={expires_at_ms} /></span>
-            <button className="quiet" onClick={() => withdraw(id)}>Withdraw</button>
+            <span>
+              Link for one {role}, valid until <Time ms={expires_at_ms} />
+            </span>
+            <button className="quiet" onClick={() => withdraw(id)}>
+              Withdraw
+            </button>
           </li>
         ))}
       </ul>

@@ -19,5 +19,9 @@ export function useIntroduction({ people, me }: Project) {
 
 export function Person({ project, user }: { project: Project; user: string }) {
   const name = useShoal(project.people.live(`${user}:name`))?.name ?? user.slice(0, 8);
-  return <span className="person" title={user}><Avatar name={name} /> <b>{name}</b></span>;
+  return (
+    <span className="person" title={user}>
+      <Avatar name={name} /> <b>{name}</b>
+    </span>
+  );
 }

@@ -14,10 +14,14 @@ export function ProjectPage({ project }: { project: Project }) {
   return (
     <>
       <header>
-        <h1><ProjectName project={project} /></h1>
+        <h1>
+          <ProjectName project={project} />
+        </h1>
         <nav className="tabs">
           {['issues', 'members', 'about'].map((each) => (
-            <a key={each} href={`#/project/${project.id}/${each}`} aria-current={each === tab}>{each}</a>
+            <a key={each} href={`#/project/${project.id}/${each}`} aria-current={each === tab}>
+              {each}
+            </a>
           ))}
         </nav>
       </header>

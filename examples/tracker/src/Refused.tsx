@@ -5,7 +5,10 @@ import { useShoal } from 'shoal-client/react';
 import { rejectedText } from 'shoal-client/yjs';
 import { db } from './db';
 
-const REASONS: Record<string, string> = { forbidden: 'no permission', uncertain: 'may have been saved' };
+const REASONS: Record<string, string> = {
+  forbidden: 'no permission',
+  uncertain: 'may have been saved',
+};
 
 export function Refused() {
   const writes = useShoal(db.outbox);
@@ -13,13 +16,16 @@ export function Refused() {
 
   // In the original order, because an update may need the insert before it.
   const retry = () => writes.forEach(({ id }) => db.outbox.retry(id));
-  const discard = () => confirm('Discard these changes?') && writes.forEach(({ id }) => db.outbox.discard(id));
+  const discard = () =>
+    confirm('Discard these changes?') && writes.forEach(({ id }) => db.outbox.discard(id));
 
   return (
     <section className="refused" role="alert">
       <div className="row">
         <b>These changes were refused</b>
-        <button className="quiet" onClick={discard}>Discard</button>
+        <button className="quiet" onClick={discard}>
+          Discard
+        </button>
         <button onClick={retry}>Retry</button>
       </div>
       <ul>

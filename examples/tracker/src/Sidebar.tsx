@@ -9,7 +9,9 @@ import { Avatar } from './ui';
 export function Sidebar({ projects, current }: { projects: Project[]; current?: Project }) {
   return (
     <aside>
-      <a className="brand" href="#/"><img src="icon.svg" alt="" width="24" /> Tracker</a>
+      <a className="brand" href="#/">
+        <img src="icon.svg" alt="" width="24" /> Tracker
+      </a>
       <nav aria-label="Projects">
         {projects.map((project) => (
           <a key={project.id} href={`#/project/${project.id}`} aria-current={project === current}>

@@ -12,8 +12,15 @@ export function Sync({ files = [] }: { files?: BrowserFiles[] }) {
     const stops = files.map(({ uploads }) => uploads.subscribe(listener));
     return () => stops.forEach((stop) => stop());
   };
-  const pending = writes + useSyncExternalStore(subscribe, () => files.flatMap(({ uploads }) => uploads.value).length);
-  const words = { online: pending ? 'Saving' : 'Synced', connecting: 'Connecting', offline: 'Offline', closed: 'Closed' };
+  const pending =
+    writes +
+    useSyncExternalStore(subscribe, () => files.flatMap(({ uploads }) => uploads.value).length);
+  const words = {
+    online: pending ? 'Saving' : 'Synced',
+    connecting: 'Connecting',
+    offline: 'Offline',
+    closed: 'Closed',
+  };
   return (
     <span className={`sync ${state}`} role="status" title={problem ?? node ?? ''}>
       {words[state]}
@@ -25,16 +32,22 @@ export function Sync({ files = [] }: { files?: BrowserFiles[] }) {
 export function Warning() {
   const { state, auth, storage, user, problem } = useShoal(db);
   if (state === 'closed' || auth === 'other-user') {
-    return <p className="banner">{problem} <button onClick={() => location.reload()}>Reload</button></p>;
+    return (
+      <p className="banner">
+        {problem} <button onClick={() => location.reload()}>Reload</button>
+      </p>
+    );
   }
   if (auth === 'needs-login') {
     return (
       <p className="banner">
-        Your login has expired. Your changes wait on this device. <button onClick={signIn}>Sign in again</button>
+        Your login has expired. Your changes wait on this device.{' '}
+        <button onClick={signIn}>Sign in again</button>
       </p>
     );
   }
-  if (storage === 'failing') return <p className="banner">This device cannot store changes. Free some space.</p>;
+  if (storage === 'failing')
+    return <p className="banner">This device cannot store changes. Free some space.</p>;
   // Before the first connection, a problem is often a mistake in the configuration.
   return !user && problem && <p className="banner">{problem}</p>;
 }
@@ -43,9 +56,16 @@ export function Warning() {
 export function Errors() {
   const [message, setMessage] = useState(loginError);
   useEffect(() => {
-    const show = ({ reason }: PromiseRejectionEvent) => setMessage(reason?.message ?? String(reason));
+    const show = ({ reason }: PromiseRejectionEvent) =>
+      setMessage(reason?.message ?? String(reason));
     addEventListener('unhandledrejection', show);
     return () => removeEventListener('unhandledrejection', show);
   }, []);
-  return message && <p className="toast" role="alert">{message} <button onClick={() => setMessage('')}>Close</button></p>;
+  return (
+    message && (
+      <p className="toast" role="alert">
+        {message} <button onClick={() => setMessage('')}>Close</button>
+      </p>
+    )
+  );
 }

@@ -7,5 +7,9 @@ export function Votes({ project: { votes, me }, issue }: { project: Project; iss
   const hasVoted = all.some((vote) => vote.id === id);
   const toggle = () => (hasVoted ? votes.delete(id) : votes.insert({ id, issue }));
 
-  return <button className="votes" title="Vote" aria-pressed={hasVoted} onClick={toggle}>{all.length}</button>;
+  return (
+    <button className="votes" title="Vote" aria-pressed={hasVoted} onClick={toggle}>
+      {all.length}
+    </button>
+  );
 }

@@ -14,7 +14,12 @@ export const ownerOf = (id: string) => id.split(':')[0];
 
 const Page = v.object({ id: v.string(), name: v.string(), text: v.string() });
 const Person = v.object({ id: v.string(), name: v.string() });
-const Comment = v.object({ id: v.string(), issue: v.string(), text: v.string(), created: v.number() });
+const Comment = v.object({
+  id: v.string(),
+  issue: v.string(),
+  text: v.string(),
+  created: v.number(),
+});
 const FileId = v.pipe(v.string(), v.regex(/^[0-9a-f]{96}$/));
 const Attachment = v.object({ id: FileId, issue: v.string(), name: v.string(), type: v.string() });
 const Issue = v.object({

@@ -8,11 +8,18 @@ function onHashChange(listener: () => void) {
 }
 
 /** Returns the parts of the URL's fragment: `#/project/7` gives `['project', '7']`. */
-export const useRoute = () => useSyncExternalStore(onHashChange, () => location.hash).split('/').slice(1);
+export const useRoute = () =>
+  useSyncExternalStore(onHashChange, () => location.hash)
+    .split('/')
+    .slice(1);
 
 export const linkTo = (route: string) => new URL(`#/${route}`, location.href).href;
 
-type FormProps = { name: string; save: (fields: Record<string, string>) => Promise<unknown>; children: ReactNode };
+type FormProps = {
+  name: string;
+  save: (fields: Record<string, string>) => Promise<unknown>;
+  children: ReactNode;
+};
 
 /** A form that keeps its input until `save` has succeeded. */
 export function Form({ name, save, children }: FormProps) {
@@ -42,23 +49,36 @@ export function Form({ name, save, children }: FormProps) {
   );
 }
 
-type SelectProps<T> = { label: string; options: readonly T[]; value: T; onChange: (value: T) => void };
+type SelectProps<T> = {
+  label: string;
+  options: readonly T[];
+  value: T;
+  onChange: (value: T) => void;
+};
 
 export function Select<T extends string>({ label, options, value, onChange }: SelectProps<T>) {
   return (
     <select aria-label={label} value={value} onChange={({ target }) => onChange(target.value as T)}>
-      {options.map((option) => <option key={option}>{option}</option>)}
+      {options.map((option) => (
+        <option key={option}>{option}</option>
+      ))}
     </select>
   );
 }
 
 export function Avatar({ name }: { name: string }) {
   const hue = [...name].reduce((hash, letter) => (hash * 31 + letter.charCodeAt(0)) % 360, 0);
-  return <span className="avatar" aria-hidden style={{ background: `oklch(0.56 0.13 ${hue})` }}>{[...name][0]}</span>;
+  return (
+    <span className="avatar" aria-hidden style={{ background: `oklch(0.56 0.13 ${hue})` }}>
+      {[...name][0]}
+    </span>
+  );
 }
 
 export function Time({ ms }: { ms: number }) {
-  return <time>{new Date(ms).toLocaleDateString(undefined, { month: 'short', day: 'numeric' })}</time>;
+  return (
+    <time>{new Date(ms).toLocaleDateString(undefined, { month: 'short', day: 'numeric' })}</time>
+  );
 }
 
 export function Message({ title, children }: { title: string; children?: ReactNode }) {

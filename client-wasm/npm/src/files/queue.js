@@ -48,14 +48,19 @@ export class FileQueue extends Observable {
     this.closed = db.http.closed;
     onAbort(this.closed, () => {
       this.changed();
-      this.#store?.then((store) => (store.close(), this.#channel?.close()), () => {});
+      this.#store?.then(
+        (store) => (store.close(), this.#channel?.close()),
+        () => {},
+      );
     });
     this.#run();
   }
 
   async store() {
     if (this.isOver) throw closed();
-    return (this.#store ??= this.#open().catch((error) => ((this.#store = null), Promise.reject(error))));
+    return (this.#store ??= this.#open().catch(
+      (error) => ((this.#store = null), Promise.reject(error)),
+    ));
   }
 
   async #open() {
@@ -121,24 +126,33 @@ export class FileQueue extends Observable {
 
   async cache(key, { info, blob }) {
     if (info.size > this.cacheBytes) return;
-    await (await this.store()).change(key, (entry) => (entry ? undefined : this.#cached(info)), blob);
+    await (
+      await this.store()
+    ).change(key, (entry) => (entry ? undefined : this.#cached(info)), blob);
     await this.#evict();
   }
 
   async touch(key) {
-    await (await this.store()).change(key, (entry) => (entry?.state === 'cached' ? this.#cached(entry) : undefined));
+    await (
+      await this.store()
+    ).change(key, (entry) => (entry?.state === 'cached' ? this.#cached(entry) : undefined));
   }
 
   #cached(file) {
-    return file.size > this.cacheBytes ? null : { ...infoOf(file), state: 'cached', at: this.stamp() };
+    return file.size > this.cacheBytes
+      ? null
+      : { ...infoOf(file), state: 'cached', at: this.stamp() };
   }
 
   // Removes the least recently used files.
   async #evict(leftBytes = this.cacheBytes) {
     const store = await this.store();
-    for (const { key, size } of (await store.list('cached')).sort((one, other) => other.at - one.at)) {
+    for (const { key, size } of (await store.list('cached')).sort(
+      (one, other) => other.at - one.at,
+    )) {
       leftBytes -= Math.max(size, ENTRY_BYTES_MIN);
-      if (leftBytes < 0) await store.change(key, (entry) => (entry?.state === 'cached' ? null : undefined));
+      if (leftBytes < 0)
+        await store.change(key, (entry) => (entry?.state === 'cached' ? null : undefined));
     }
   }
 
@@ -147,8 +161,14 @@ export class FileQueue extends Observable {
     const db = this.#db;
     const wake = new AbortController();
     const wasOnline = db.status.state === 'online';
-    const stops = [onAbort(signal, () => wake.abort()), db.subscribe(() => !wasOnline && db.status.state === 'online' && wake.abort())];
-    await sleep(Math.min(PAUSE_FIRST_MS * 2 ** failuresCount, msMax) * (1 - Math.random() / 2), wake.signal);
+    const stops = [
+      onAbort(signal, () => wake.abort()),
+      db.subscribe(() => !wasOnline && db.status.state === 'online' && wake.abort()),
+    ];
+    await sleep(
+      Math.min(PAUSE_FIRST_MS * 2 ** failuresCount, msMax) * (1 - Math.random() / 2),
+      wake.signal,
+    );
     for (const stop of stops) stop();
   }
 
@@ -166,7 +186,7 @@ export class FileQueue extends Observable {
       failed.delete(job.key);
     };
 
-    for (let failuresCount = 0; !this.isOver; ) {
+    for (let failuresCount = 0; !this.isOver;) {
       try {
         if (this.jobs.length === 0) await this.refresh();
         await this.until(() => this.jobs.some((job) => !job.error));
@@ -197,10 +217,16 @@ export class FileQueue extends Observable {
     } catch (cause) {
       if (this.#isPassing(cause)) throw cause;
       // Other errors are those of reading the blob.
-      const error = [cause instanceof ShoalError ? cause.code : 'storage', cause.message, cause.problem];
+      const error = [
+        cause instanceof ShoalError ? cause.code : 'storage',
+        cause.message,
+        cause.problem,
+      ];
       next = { ...(mayBeCommitted(job) ? job : await this.#reset(job)), error };
     }
-    await this.change(job.key, (entry) => (isUpload(entry) ? (next ?? this.#cached(job)) : undefined));
+    await this.change(job.key, (entry) =>
+      isUpload(entry) ? (next ?? this.#cached(job)) : undefined,
+    );
     if (next) return;
     await this.#evict();
     this.#sweep(job).catch(() => {});
@@ -215,7 +241,9 @@ export class FileQueue extends Observable {
       const [, blob] = await (await this.store()).read(job.key);
       if (!blob) throw new Error('the browser has lost the file');
       const hash = await keys.append(job, await chunkAt(blob, sentBytesOf(job)));
-      return mayCommit(job.upload, keys.now) ? { ...job, sha256: [...job.sha256, hash] } : this.#reset(job);
+      return mayCommit(job.upload, keys.now)
+        ? { ...job, sha256: [...job.sha256, hash] }
+        : this.#reset(job);
     }
 
     try {
@@ -228,13 +256,18 @@ export class FileQueue extends Observable {
 
   // Gives up the chunks of a job. A sweep deletes those that this client cannot.
   async #reset(job) {
-    if (job.upload) await this.keysOf(job.path).discard(job).catch(() => {});
+    if (job.upload)
+      await this.keysOf(job.path)
+        .discard(job)
+        .catch(() => {});
     return { ...job, upload: null, sha256: [] };
   }
 
   async #sweep({ path, prefix = '' }) {
-    const claim = (last) => (Math.abs(Date.now() - last?.at) < DAY_MS ? undefined : { state: 'swept', at: Date.now() });
-    if (await (await this.store()).change(JSON.stringify([path, prefix, 'swept']), claim)) await this.keysOf(path).sweep(prefix);
+    const claim = (last) =>
+      Math.abs(Date.now() - last?.at) < DAY_MS ? undefined : { state: 'swept', at: Date.now() };
+    if (await (await this.store()).change(JSON.stringify([path, prefix, 'swept']), claim))
+      await this.keysOf(path).sweep(prefix);
   }
 
   #isPassing(error) {

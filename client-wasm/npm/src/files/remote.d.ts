@@ -31,7 +31,10 @@ export interface Files {
    * Stores a new file, with one chunk of 256 KiB in memory at a time. Fails with `limit` above 1 GiB, and with `bad_request` in a
    * keyspace that cannot hold files. After a failure or an abort, it first tries to delete what it has sent.
    */
-  put(data: Uint8Array | ArrayBuffer | Blob | ReadableStream<Uint8Array> | AsyncIterable<Uint8Array>, options?: FileOptions & FileCallOptions): Promise<FileInfo>;
+  put(
+    data: Uint8Array | ArrayBuffer | Blob | ReadableStream<Uint8Array> | AsyncIterable<Uint8Array>,
+    options?: FileOptions & FileCallOptions,
+  ): Promise<FileInfo>;
   /**
    * Fails with `not_found`, or with `incomplete` if a chunk is missing or wrong. The blob has the file's type only if that is a
    * raster image, audio, video or PDF.

@@ -38,7 +38,10 @@ export class Files {
     } catch (error) {
       chunks.return().catch(() => {});
       // A sweep deletes the chunks that this leaves.
-      if (file.upload) await this.#keys({ timeoutMs: options.timeoutMs }).delete(file.stem).catch(() => {});
+      if (file.upload)
+        await this.#keys({ timeoutMs: options.timeoutMs })
+          .delete(file.stem)
+          .catch(() => {});
       throw error;
     }
   }
@@ -96,7 +99,11 @@ export class FileKeys {
   // The time of the node that has responded last. The clock of a device can be wrong by years.
   get now() {
     const now = Date.parse(this.#date);
-    if (!now) throw new ShoalError('protocol', 'the response has no header `Date`; a proxy must pass it on, and expose it to pages');
+    if (!now)
+      throw new ShoalError(
+        'protocol',
+        'the response has no header `Date`; a proxy must pass it on, and expose it to pages',
+      );
     return now;
   }
 
@@ -120,10 +127,12 @@ export class FileKeys {
     let count = 0;
     for await (const keys of this.#chunkKeys(`${file.stem}~${file.upload}~`)) count += keys.length;
     const isOwn = (value) => format.isManifestOf(file, value?.json);
-    if (count >= file.sha256.length && format.mayCommit(file.upload, this.now)) return this.#create(file.stem, { json: format.encodeManifest(file) }, isOwn);
+    if (count >= file.sha256.length && format.mayCommit(file.upload, this.now))
+      return this.#create(file.stem, { json: format.encodeManifest(file) }, isOwn);
 
     // An earlier attempt may have committed it, and lost the response.
-    if (!isOwn(await this.#read(file.stem, {}))) throw format.incomplete('the upload has lost chunks, or has taken over 3 days');
+    if (!isOwn(await this.#read(file.stem, {})))
+      throw format.incomplete('the upload has lost chunks, or has taken over 3 days');
   }
 
   async manifest(stem, level) {
@@ -134,7 +143,8 @@ export class FileKeys {
   // Returns the manifest that an id commits to; `null` if its key is absent.
   async find(id) {
     const file = await this.manifest(format.stemOf(id));
-    if (file && file.id !== id) throw new ShoalError('wrong_type', `another file has taken the place of ${id}`);
+    if (file && file.id !== id)
+      throw new ShoalError('wrong_type', `another file has taken the place of ${id}`);
     return file;
   }
 
@@ -146,9 +156,13 @@ export class FileKeys {
 
   async *chunks(file) {
     for (const [index, hash] of file.sha256.entries()) {
-      const bytes = format.bytesOf(await this.#read(format.chunkKey(file, index), {}, this.#chunkMs));
-      const isWhole = bytes.length === Math.min(format.CHUNK_BYTES, file.size - index * format.CHUNK_BYTES);
-      if (!isWhole || (await format.hashOf(bytes)) !== hash) throw format.incomplete(`chunk ${index} of the file ${file.id} is missing or wrong`);
+      const bytes = format.bytesOf(
+        await this.#read(format.chunkKey(file, index), {}, this.#chunkMs),
+      );
+      const isWhole =
+        bytes.length === Math.min(format.CHUNK_BYTES, file.size - index * format.CHUNK_BYTES);
+      if (!isWhole || (await format.hashOf(bytes)) !== hash)
+        throw format.incomplete(`chunk ${index} of the file ${file.id} is missing or wrong`);
       yield bytes;
     }
   }
@@ -182,7 +196,8 @@ export class FileKeys {
       // A manifest that this client cannot read may be of a later format.
       const file = await this.manifest(stem, 'each').catch(ignoring('wrong_type'));
       if (file === undefined) continue;
-      for (const upload of old) if (upload !== file?.upload) count += await this.discard({ stem, upload });
+      for (const upload of old)
+        if (upload !== file?.upload) count += await this.discard({ stem, upload });
     }
     return count;
   }
@@ -190,8 +205,14 @@ export class FileKeys {
   // Yields `{ stem, hasManifest, uploads }` for each run of keys with one stem.
   async *walk(prefix, level) {
     let run;
-    for (let place = {}; place; ) {
-      const { rows, cursor } = await this.#send('GET', '', { keys: true, limit: WALK_KEYS, prefix: format.checkPrefix(prefix), level, ...place });
+    for (let place = {}; place;) {
+      const { rows, cursor } = await this.#send('GET', '', {
+        keys: true,
+        limit: WALK_KEYS,
+        prefix: format.checkPrefix(prefix),
+        level,
+        ...place,
+      });
       const keys = rows.map(({ key }) => format.parseKey(key));
       for (const { stem, upload } of keys.filter(({ stem }) => stem)) {
         if (run && run.stem !== stem) yield run;
@@ -205,7 +226,11 @@ export class FileKeys {
   }
 
   async #checkKeyspace() {
-    const { body, headers } = await this.#transport.send('GET', `keyspaces/${encodeURIComponent(this.#options.keyspace)}`, this.#options);
+    const { body, headers } = await this.#transport.send(
+      'GET',
+      `keyspaces/${encodeURIComponent(this.#options.keyspace)}`,
+      this.#options,
+    );
     this.#date = headers.get('date');
     format.checkKeyspace(body);
   }
@@ -215,20 +240,31 @@ export class FileKeys {
       await this.#send('PUT', key, { quorum: 'strict' }, { ...content, attemptMs: this.#chunkMs });
     } catch (error) {
       // The right `create` refuses the repetition of a put whose response was lost.
-      if (error?.code !== 'forbidden' || !(await isEqual(await this.#read(key, {}, this.#chunkMs).catch(ignoring('forbidden'))))) throw error;
+      if (
+        error?.code !== 'forbidden' ||
+        !(await isEqual(await this.#read(key, {}, this.#chunkMs).catch(ignoring('forbidden'))))
+      )
+        throw error;
     }
   }
 
   // Returns the value of a register, `{}` for another type, and nothing for an absent key.
   async #read(key, parameters, attemptMs) {
-    const record = await this.#send('GET', key, parameters, { attemptMs }).catch(ignoring('not_found'));
+    const record = await this.#send('GET', key, parameters, { attemptMs }).catch(
+      ignoring('not_found'),
+    );
     return record && (record.values?.[0] ?? {});
   }
 
   async *#chunkKeys(prefix) {
     let page;
     do {
-      page = await this.#send('GET', '', { keys: true, limit: PAGE_KEYS, prefix, cursor: page?.cursor });
+      page = await this.#send('GET', '', {
+        keys: true,
+        limit: PAGE_KEYS,
+        prefix,
+        cursor: page?.cursor,
+      });
       yield page.rows.map(({ key }) => key).filter((key) => format.parseKey(key).upload);
     } while (page.cursor);
   }
@@ -237,7 +273,12 @@ export class FileKeys {
     let count = 0;
     for await (const keys of this.#chunkKeys(prefix)) {
       count += keys.length;
-      while (keys.length > 0) await Promise.all(keys.splice(0, DELETES_AT_ONCE).map((key) => this.#send('DELETE', key, { quorum: 'strict' })));
+      while (keys.length > 0)
+        await Promise.all(
+          keys
+            .splice(0, DELETES_AT_ONCE)
+            .map((key) => this.#send('DELETE', key, { quorum: 'strict' })),
+        );
     }
     return count;
   }
@@ -246,11 +287,22 @@ export class FileKeys {
     const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
     const at = this.#base + encodeAddress([key]);
     const own = this.#own;
-    const scope = key ? { headers: { 'shoal-context': own?.contextOf(at) } } : { prefixes: [at + encodeAddress([parameters.prefix ?? ''])] };
+    const scope = key
+      ? { headers: { 'shoal-context': own?.contextOf(at) } }
+      : { prefixes: [at + encodeAddress([parameters.prefix ?? ''])] };
     const reading = method === 'GET' && { guard: own?.guard, ...scope };
     try {
-      const { body, headers } = await this.#transport.send(method, `data/${at}?${query}`, { ...this.#options, ...reading, ...more });
-      if (!reading) own?.note(at, { context: headers.get('shoal-context'), ...body }, headers.get('shoal-region'));
+      const { body, headers } = await this.#transport.send(method, `data/${at}?${query}`, {
+        ...this.#options,
+        ...reading,
+        ...more,
+      });
+      if (!reading)
+        own?.note(
+          at,
+          { context: headers.get('shoal-context'), ...body },
+          headers.get('shoal-region'),
+        );
       this.#date = headers.get('date');
       return body;
     } catch (error) {
@@ -261,7 +313,9 @@ export class FileKeys {
 }
 
 // Returns the next chunk; nothing at the end. A source that has stalled does not delay an abort.
-const nextOf = async (chunks, signal) => (await new Call(format.DAY_MS, signal).wait('the content of the file', () => chunks.next())).value;
+const nextOf = async (chunks, signal) =>
+  (await new Call(format.DAY_MS, signal).wait('the content of the file', () => chunks.next()))
+    .value;
 
 const ignoring = (code) => (error) => {
   if (error?.code !== code) throw error;

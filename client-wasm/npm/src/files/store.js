@@ -39,7 +39,9 @@ class BrowserFileStore {
   }
 
   async list(state) {
-    return (await this.#transact('readonly', (entries) => [entries.index('state').getAll(state)]))[0];
+    return (
+      await this.#transact('readonly', (entries) => [entries.index('state').getAll(state)])
+    )[0];
   }
 
   async change(key, next, blob) {
@@ -78,13 +80,16 @@ class MemoryFileStore {
   }
 
   async list(state) {
-    return [...this.#files.values()].map(([entry]) => entry).filter((entry) => entry.state === state);
+    return [...this.#files.values()]
+      .map(([entry]) => entry)
+      .filter((entry) => entry.state === state);
   }
 
   async change(key, next, blob) {
     const [before, kept] = this.#files.get(key) ?? [];
     const entry = next(before);
-    if (entry) this.#files.set(key, [{ ...entry, key }, entry.isDelete ? undefined : (blob ?? kept)]);
+    if (entry)
+      this.#files.set(key, [{ ...entry, key }, entry.isDelete ? undefined : (blob ?? kept)]);
     if (entry === null) this.#files.delete(key);
     return entry;
   }

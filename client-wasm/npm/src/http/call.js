@@ -68,7 +68,10 @@ export class Turns {
       if (queue.running < count) queue.running++;
       else {
         const turn = new Promise((resolve) => queue.waiting.add((wake = resolve)));
-        await call.wait('earlier calls; raise `timeoutMs`, or make fewer calls at once', () => turn);
+        await call.wait(
+          'earlier calls; raise `timeoutMs`, or make fewer calls at once',
+          () => turn,
+        );
       }
       return await work();
     } finally {
@@ -114,14 +117,24 @@ export async function sleep(ms, signal) {
 
 export function checkTimeout(ms) {
   if (typeof ms === 'number' && ms > 0 && ms <= TIMEOUT_MS_MAX) return ms;
-  throw new ShoalError('config', `invalid timeoutMs ${ms}: it must be positive, and at most ${TIMEOUT_MS_MAX}`);
+  throw new ShoalError(
+    'config',
+    `invalid timeoutMs ${ms}: it must be positive, and at most ${TIMEOUT_MS_MAX}`,
+  );
 }
 
 // Returns the options of a method, which may have these names. A misspelled condition or lifetime must not pass unnoticed.
 export function only(options = {}, names = '', common = 'signal timeoutMs') {
   const known = `${names} ${common}`.trim().split(' ');
-  if (!isObject(options)) throw new ShoalError('config', `the options must be an object with some of: ${known.join(', ')}`);
-  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !known.includes(name));
-  if (unknown) throw new ShoalError('config', `unknown option \`${unknown}\`; expected ${known.join(', ')}`);
+  if (!isObject(options))
+    throw new ShoalError(
+      'config',
+      `the options must be an object with some of: ${known.join(', ')}`,
+    );
+  const unknown = Object.keys(options).find(
+    (name) => options[name] !== undefined && !known.includes(name),
+  );
+  if (unknown)
+    throw new ShoalError('config', `unknown option \`${unknown}\`; expected ${known.join(', ')}`);
   return options;
 }

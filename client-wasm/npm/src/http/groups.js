@@ -22,7 +22,13 @@ export class Groups {
   }
 
   async createGroup(kind, options) {
-    return change(this.#transport, 'POST', ['groups'], { kind, nonce: only(options, 'nonce').nonce ?? randomHex() }, options);
+    return change(
+      this.#transport,
+      'POST',
+      ['groups'],
+      { kind, nonce: only(options, 'nonce').nonce ?? randomHex() },
+      options,
+    );
   }
 
   async showGroup(id, options) {
@@ -34,38 +40,74 @@ export class Groups {
   }
 
   async addMember(group, user, role, options) {
-    await change(this.#transport, 'PUT', ['groups', group, 'members', user], { role }, only(options));
+    await change(
+      this.#transport,
+      'PUT',
+      ['groups', group, 'members', user],
+      { role },
+      only(options),
+    );
   }
 
   async removeMember(group, user, options) {
-    await change(this.#transport, 'DELETE', ['groups', group, 'members', user], undefined, only(options));
+    await change(
+      this.#transport,
+      'DELETE',
+      ['groups', group, 'members', user],
+      undefined,
+      only(options),
+    );
   }
 
   async invite(group, role, options) {
     const { email, expiresIn } = only(options, 'email expiresIn');
     const secret = randomHex();
-    const { id } = await change(this.#transport, 'POST', ['groups', group, 'invitations'], { role, email, expires_in: expiresIn, secret }, options);
+    const { id } = await change(
+      this.#transport,
+      'POST',
+      ['groups', group, 'invitations'],
+      { role, email, expires_in: expiresIn, secret },
+      options,
+    );
     return { id, code: `${group}.${secret}` };
   }
 
   async *groups(options) {
     const { user } = only(options, 'user');
     const path = user == null ? 'groups?all=true' : pathOf('users', user);
-    for await (const { groups } of responses(this.#transport, { path }, 'groups', options)) yield* groups;
+    for await (const { groups } of responses(this.#transport, { path }, 'groups', options))
+      yield* groups;
   }
 
   async *users(options) {
     const { search, email } = only(options, 'search email');
-    for await (const { users } of responses(this.#transport, { path: 'users', parameters: { search, email } }, 'users', options)) yield* users;
+    for await (const { users } of responses(
+      this.#transport,
+      { path: 'users', parameters: { search, email } },
+      'users',
+      options,
+    ))
+      yield* users;
   }
 
   async userId(issuer, subject, options) {
-    if (!isText(issuer) || !isText(subject)) throw new ShoalError('config', 'the issuer and the subject must be text');
-    return (await get(this.#transport, `users?${new URLSearchParams({ issuer, subject })}`, 'users', only(options))).users[0].user;
+    if (!isText(issuer) || !isText(subject))
+      throw new ShoalError('config', 'the issuer and the subject must be text');
+    return (
+      await get(
+        this.#transport,
+        `users?${new URLSearchParams({ issuer, subject })}`,
+        'users',
+        only(options),
+      )
+    ).users[0].user;
   }
 
   async deleteUser(id, options) {
-    await this.#transport.request({ method: 'DELETE', path: pathOf('users', id), repeat: 'counts_once', read: noContent }, this.#transport.begin(only(options)));
+    await this.#transport.request(
+      { method: 'DELETE', path: pathOf('users', id), repeat: 'counts_once', read: noContent },
+      this.#transport.begin(only(options)),
+    );
   }
 }
 
@@ -101,21 +143,35 @@ export async function* responses(transport, request, member, options) {
   const read = (body) => having(body, member);
   let page;
   do {
-    page = await transport.request({ ...request, method: 'GET', parameters: { ...request.parameters, cursor: page?.cursor }, read }, transport.begin(options));
+    page = await transport.request(
+      {
+        ...request,
+        method: 'GET',
+        parameters: { ...request.parameters, cursor: page?.cursor },
+        read,
+      },
+      transport.begin(options),
+    );
     yield page;
   } while (page.cursor);
 }
 
 // Resolves to the response at `path`, which has this member.
 function get(transport, path, member, options) {
-  return transport.request({ method: 'GET', path, read: (body) => having(body, member) }, transport.begin(options));
+  return transport.request(
+    { method: 'GET', path, read: (body) => having(body, member) },
+    transport.begin(options),
+  );
 }
 
 // Sends a change, which counts once. Only a POST has a result.
 function change(transport, method, parts, content, options) {
   const read = method === 'POST' ? (body) => having(body, 'id') : noContent;
   const request = { method, path: pathOf(...parts), body: stringify(content), read };
-  return transport.decide((key) => ({ ...request, headers: { 'shoal-idempotency-key': key } }), transport.begin(options));
+  return transport.decide(
+    (key) => ({ ...request, headers: { 'shoal-idempotency-key': key } }),
+    transport.begin(options),
+  );
 }
 
 function noContent(body) {

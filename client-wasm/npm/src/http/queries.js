@@ -11,10 +11,21 @@ import { exactValues } from '../values/terms.js';
 // `convert` makes a result of a row, or leaves it out. `digits` gets the rows that have long numbers.
 export async function find(ask, query, signal, convert, digits) {
   const limit = new Query(query).limit ?? PAGE_ROWS;
-  const all = { rows: [], cursor: query?.cursor, complete: true, index: null, examined: 0, fromCache: false };
+  const all = {
+    rows: [],
+    cursor: query?.cursor,
+    complete: true,
+    index: null,
+    examined: 0,
+    fromCache: false,
+  };
   do {
-    const page = await ask({ ...query, cursor: all.cursor, limit: Math.min(limit - all.rows.length, PAGE_ROWS_MAX) }, signal);
-    for (const { key, value } of (digits && exactValues.get(page)?.rows) ?? []) noteDigits(digits, key, value);
+    const page = await ask(
+      { ...query, cursor: all.cursor, limit: Math.min(limit - all.rows.length, PAGE_ROWS_MAX) },
+      signal,
+    );
+    for (const { key, value } of (digits && exactValues.get(page)?.rows) ?? [])
+      noteDigits(digits, key, value);
     all.rows.push(...page.rows.map(convert).filter(Boolean));
     all.cursor = page.cursor;
     all.complete &&= page.complete;
@@ -28,7 +39,7 @@ export async function find(ask, query, signal, convert, digits) {
 export async function aggregate(ask, query, signal) {
   const checked = new Query(query);
   const totals = new Totals(checked);
-  for (let cursor = query?.cursor; ; ) {
+  for (let cursor = query?.cursor; ;) {
     const page = await ask({ ...query, cursor, limit: PAGE_ROWS_MAX, count: true }, signal);
     if (!page.complete) throw new ShoalError('limit', 'a row is too large');
     totals.add(operandsOfPage(checked, page), page.count);

@@ -15,12 +15,19 @@ const INTEGER_MAX = 2n ** 63n - 1n;
 
 export async function commit(send, actions, { idempotency_key } = {}) {
   const results = await perform(send, actions, idempotency_key);
-  return results.map(({ record, ...result }) => (record ? { ...stateOf(record), ...result } : result));
+  return results.map(({ record, ...result }) =>
+    record ? { ...stateOf(record), ...result } : result,
+  );
 }
 
 export async function snapshot(send, addresses) {
   if (!Array.isArray(addresses)) throw misuse('a snapshot takes an array of addresses');
-  return (await perform(send, addresses.map((at) => ({ at, get: true })))).map(({ record }) => stateOf(record));
+  return (
+    await perform(
+      send,
+      addresses.map((at) => ({ at, get: true })),
+    )
+  ).map(({ record }) => stateOf(record));
 }
 
 export async function transaction(send, work, { seconds = 10, signal } = {}) {
@@ -66,9 +73,12 @@ class Run {
       return await work({
         get: async (at) => (await this.#read([at]))[0],
         snapshot: (addresses) => this.#read(addresses),
-        put: (at, value, { fence, expires_in, expires_at, new_lifetime } = {}) => this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }, new_lifetime),
-        patch: (at, patch, { where, fence, expires_in, expires_at } = {}) => this.#write({ at, patch: copyOf(patch), where, fence, expires_in, expires_at }),
-        add: (at, by, { least, most, fence } = {}) => this.#write({ at, add: by, least, most, fence }),
+        put: (at, value, { fence, expires_in, expires_at, new_lifetime } = {}) =>
+          this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }, new_lifetime),
+        patch: (at, patch, { where, fence, expires_in, expires_at } = {}) =>
+          this.#write({ at, patch: copyOf(patch), where, fence, expires_in, expires_at }),
+        add: (at, by, { least, most, fence } = {}) =>
+          this.#write({ at, add: by, least, most, fence }),
         delete: (at, { fence } = {}) => this.#write({ at, delete: true, fence }),
       });
     } finally {
@@ -77,14 +87,23 @@ class Run {
   }
 
   async commit() {
-    if (this.#readsInFlight > 0) throw misuse('the function has returned before its reads; await each of them');
+    if (this.#readsInFlight > 0)
+      throw misuse('the function has returned before its reads; await each of them');
     const writes = [...this.#writes].map(([path, action], index) => {
       const read = this.#reads.get(path);
       if (!read) return action;
       // An addition takes no condition.
-      if ('add' in action) action = { at: action.at, put: sumOf(read, action, index), fence: action.fence };
-      const keepsExpiry = 'put' in action && (action.expires_in ?? action.expires_at) == null && !this.#renewed.has(path);
-      return { ...action, ...(keepsExpiry && { expires_at: read.expiresAt }), if_version: read.version };
+      if ('add' in action)
+        action = { at: action.at, put: sumOf(read, action, index), fence: action.fence };
+      const keepsExpiry =
+        'put' in action &&
+        (action.expires_in ?? action.expires_at) == null &&
+        !this.#renewed.has(path);
+      return {
+        ...action,
+        ...(keepsExpiry && { expires_at: read.expiresAt }),
+        if_version: read.version,
+      };
     });
     await this.#perform(writes);
   }
@@ -92,7 +111,9 @@ class Run {
   // Concurrent reads take turns, because each must check all earlier ones.
   #read(addresses) {
     this.#readsInFlight++;
-    const values = this.#lastRead.then(() => this.#readNow(addresses)).finally(() => this.#readsInFlight--);
+    const values = this.#lastRead
+      .then(() => this.#readNow(addresses))
+      .finally(() => this.#readsInFlight--);
     this.#lastRead = values.catch(() => {});
     return values;
   }
@@ -100,17 +121,25 @@ class Run {
   async #readNow(addresses) {
     if (!Array.isArray(addresses)) throw misuse('a snapshot takes an array of addresses');
     const wanted = new Map(addresses.map((at) => [this.#pathOf(at), at]));
-    const unread = [...wanted].filter(([path]) => !this.#reads.has(path) && !this.#writes.has(path));
+    const unread = [...wanted].filter(
+      ([path]) => !this.#reads.has(path) && !this.#writes.has(path),
+    );
     const results = await this.#perform(unread.map(([, at]) => ({ at, get: true })));
-    for (const [index, [path, at]] of unread.entries()) this.#reads.set(path, { at, ...stateOf(results[index].record) });
+    for (const [index, [path, at]] of unread.entries())
+      this.#reads.set(path, { at, ...stateOf(results[index].record) });
 
     const paths = addresses.map((at) => this.#pathOf(at));
-    return paths.map((path) => structuredClone(this.#writes.has(path) ? this.#writes.get(path).put : this.#reads.get(path).value));
+    return paths.map((path) =>
+      structuredClone(
+        this.#writes.has(path) ? this.#writes.get(path).put : this.#reads.get(path).value,
+      ),
+    );
   }
 
   #write(action, isRenewed = action.delete) {
     const path = this.#pathOf(action.at);
-    if (isRelative(action) && this.#writes.has(path)) throw misuse(`\`${path}\` is already written; put the final value instead`);
+    if (isRelative(action) && this.#writes.has(path))
+      throw misuse(`\`${path}\` is already written; put the final value instead`);
     if (isRenewed) this.#renewed.add(path);
     this.#writes.set(path, action);
   }
@@ -119,7 +148,8 @@ class Run {
   #pathOf(at) {
     if (this.#hasReturned) throw misuse('the transaction has ended');
     const path = encodeAddress(at);
-    if (isRelative(this.#writes.get(path) ?? {})) throw misuse(`\`${path}\` cannot be used after an add or a patch; use get and put instead`);
+    if (isRelative(this.#writes.get(path) ?? {}))
+      throw misuse(`\`${path}\` cannot be used after an add or a patch; use get and put instead`);
     return path;
   }
 
@@ -128,13 +158,16 @@ class Run {
     if (this.hasLost) throw conflict();
     if (actions.length === 0) return [];
     const named = new Set(actions.map(({ at }) => encodeAddress(at)));
-    const checks = [...this.#reads].filter(([path]) => !named.has(path)).map(([, { at, version }]) => ({ at, check: true, if_version: version }));
+    const checks = [...this.#reads]
+      .filter(([path]) => !named.has(path))
+      .map(([, { at, version }]) => ({ at, check: true, if_version: version }));
     const all = [...actions, ...checks];
     try {
       return await perform(this.#send, all);
     } catch (error) {
       // `absent` can also be the refusal of a `where`, which another run would get again.
-      const isOutdated = ({ code, index }) => ['changed', 'exists'].includes(code) || (code === 'absent' && all[index].if_version);
+      const isOutdated = ({ code, index }) =>
+        ['changed', 'exists'].includes(code) || (code === 'absent' && all[index].if_version);
       this.hasLost = error.code === 'conflict' || !!error.unmet?.some(isOutdated);
       throw error;
     }
@@ -148,7 +181,8 @@ export async function perform(send, actions, idempotency_key) {
   try {
     return (await send({ actions: actions.map(encodeAction), idempotency_key })).results;
   } catch (error) {
-    if (error.code === 'refused') error.unmet = error.problem.unmet.map((one) => ({ ...one, at: actions[one.index].at }));
+    if (error.code === 'refused')
+      error.unmet = error.problem.unmet.map((one) => ({ ...one, at: actions[one.index].at }));
     throw error.code === 'conflict' ? conflict() : error;
   }
 }
@@ -157,24 +191,43 @@ function encodeAction(action) {
   const at = encodeAddress(action?.at);
   // A condition on `undefined` would be lost in JSON.
   new Query({ where: action.where });
-  return copyOf({ ...action, at, ...(action.if_version === null && { if_version: undefined, if_absent: true }) });
+  return copyOf({
+    ...action,
+    at,
+    ...(action.if_version === null && { if_version: undefined, if_absent: true }),
+  });
 }
 
 // Computes an addition as a node does.
 function sumOf({ value = 0 }, { at, add, least = -INTEGER_MAX - 1n, most = INTEGER_MAX }, index) {
-  if (![add, least, most].every(isInteger)) throw misuse('an addition and its bounds must be whole numbers of 64 bits');
+  if (![add, least, most].every(isInteger))
+    throw misuse('an addition and its bounds must be whole numbers of 64 bits');
   const sum = isInteger(value) && BigInt(value) + BigInt(add);
-  const code = sum === false ? 'not_a_number' : add < 0 && sum < least ? 'too_little' : add > 0 && sum > most && 'too_much';
+  const code =
+    sum === false
+      ? 'not_a_number'
+      : add < 0 && sum < least
+        ? 'too_little'
+        : add > 0 && sum > most && 'too_much';
   if (!code) return sum;
 
-  const unmet = [{ index, at, code, detail: `cannot add ${add} to \`${encodeAddress(at)}\`: ${code}`, ...(sum !== false && { value }) }];
+  const unmet = [
+    {
+      index,
+      at,
+      code,
+      detail: `cannot add ${add} to \`${encodeAddress(at)}\`: ${code}`,
+      ...(sum !== false && { value }),
+    },
+  ];
   throw Object.assign(new ShoalError('refused', unmet[0].detail, { unmet }), { unmet });
 }
 
 // Returns an address as the `at` of the JSON API.
 export function encodeAddress(address) {
   const parts = typeof address === 'string' ? address.split('/') : address;
-  if (!Array.isArray(parts) || parts.some((part) => part == null)) throw misuse('an address must be a string, or an array of its parts');
+  if (!Array.isArray(parts) || parts.some((part) => part == null))
+    throw misuse('an address must be a string, or an array of its parts');
   return parts.map(encodePart).join('/');
 }
 
@@ -182,7 +235,9 @@ function encodePart(part) {
   if (part instanceof Uint8Array) {
     const text = textOf(part, 0, part.length);
     // One key has one form, because sessions and transactions tell keys apart by it.
-    return text === undefined ? Array.from(part, (byte) => `%${byte.toString(16).padStart(2, 0)}`).join('') : encodePart(text);
+    return text === undefined
+      ? Array.from(part, (byte) => `%${byte.toString(16).padStart(2, 0)}`).join('')
+      : encodePart(text);
   }
   if (/\p{Surrogate}/u.test(part)) throw misuse('an address cannot have half of a surrogate pair');
   return encodeURIComponent(part).replaceAll('.', '%2E');
@@ -192,7 +247,8 @@ function encodePart(part) {
 export function stateOf(record) {
   if (!record) return { value: undefined, version: null };
   const [{ json, base64, expires_at }] = record.values;
-  const value = base64 === undefined ? json : Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0));
+  const value =
+    base64 === undefined ? json : Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0));
   return { value, version: record.version, ...(expires_at && { expiresAt: expires_at }) };
 }
 
@@ -201,7 +257,12 @@ export function copyOf(value) {
   return parseWithDigits(stringify([value]))[0];
 }
 
-const isInteger = (value) => Number.isSafeInteger(value) || (typeof value === 'bigint' && BigInt.asIntN(64, value) === value);
+const isInteger = (value) =>
+  Number.isSafeInteger(value) || (typeof value === 'bigint' && BigInt.asIntN(64, value) === value);
 const isRelative = (action) => 'add' in action || 'patch' in action;
 const misuse = (message) => new ShoalError('bad_request', message);
-const conflict = () => Object.assign(new ShoalError('conflict', 'other requests kept the keys of the transaction busy'), { retryable: true });
+const conflict = () =>
+  Object.assign(
+    new ShoalError('conflict', 'other requests kept the keys of the transaction busy'),
+    { retryable: true },
+  );

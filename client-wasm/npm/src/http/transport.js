@@ -19,7 +19,21 @@ import { Call, Turns, UnknownOutcome, checkTimeout, sleep } from './call.js';
 // The refusals that say that a key is not as it was read.
 export const CHANGED = ['changed', 'exists', 'absent'];
 // The refusals that hold for all attempts of a write.
-const VERDICTS = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'not_an_object', 'too_large', 'refused', 'conflict'];
+const VERDICTS = [
+  ...CHANGED,
+  'too_little',
+  'too_much',
+  'not_a_number',
+  'held',
+  'not_held',
+  'fenced',
+  'unmatched',
+  'not_json',
+  'not_an_object',
+  'too_large',
+  'refused',
+  'conflict',
+];
 // One attempt may take this part of a call's time, so that a silent node leaves time for others.
 const ATTEMPT_PART = 0.3;
 // The node gets this part of an attempt's time, so that its response still arrives.
@@ -42,8 +56,10 @@ const fastTransports = new WeakMap();
 
 // Returns the transport with the nodes, the token, the routes and the end of a browser's client.
 export function transportOf(db) {
-  if (db.http.urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no JSON API, and no consistent keyspaces');
-  if (!transports.has(db)) transports.set(db, new Transport(db.http, () => new PageRoutes(db.http)));
+  if (db.http.urls.length === 0)
+    throw new ShoalError('bad_request', 'the sandbox has no JSON API, and no consistent keyspaces');
+  if (!transports.has(db))
+    transports.set(db, new Transport(db.http, () => new PageRoutes(db.http)));
   return transports.get(db);
 }
 
@@ -51,7 +67,12 @@ export function transportOf(db) {
 // It fails fast, because a page that cannot reach its nodes should say so at once, and go on with its replica.
 export function fastTransportOf(http) {
   if (!fastTransports.has(http)) {
-    const options = { token: http.token, check: http.check, timeoutMs: FAST_ATTEMPT_MS / ATTEMPT_PART, failsFast: true };
+    const options = {
+      token: http.token,
+      check: http.check,
+      timeoutMs: FAST_ATTEMPT_MS / ATTEMPT_PART,
+      failsFast: true,
+    };
     fastTransports.set(http, new Transport(options, () => new PageRoutes(http)));
   }
   return fastTransports.get(http);
@@ -81,11 +102,40 @@ export class Transport {
   }
 
   // Sends an idempotent request, and resolves to `{ body, headers }`. Throws the error of the last attempt, whatever earlier ones have stored.
-  async send(method, path, { keyspace, json, bytes, headers, guard, prefixes, signal, attemptMs = 0, timeoutMs = Math.max(attemptMs, this.timeoutMs) } = {}) {
-    const type = bytes ? 'application/octet-stream' : json === undefined ? null : 'application/json';
-    const request = { method, path, keyspaces: keyspace ? [keyspace] : [], body: bytes ?? stringify(json), attemptMs, guard, prefixes };
+  async send(
+    method,
+    path,
+    {
+      keyspace,
+      json,
+      bytes,
+      headers,
+      guard,
+      prefixes,
+      signal,
+      attemptMs = 0,
+      timeoutMs = Math.max(attemptMs, this.timeoutMs),
+    } = {},
+  ) {
+    const type = bytes
+      ? 'application/octet-stream'
+      : json === undefined
+        ? null
+        : 'application/json';
+    const request = {
+      method,
+      path,
+      keyspaces: keyspace ? [keyspace] : [],
+      body: bytes ?? stringify(json),
+      attemptMs,
+      guard,
+      prefixes,
+    };
     const read = (body, headers) => ({ body, headers });
-    return this.request({ ...request, headers: { 'content-type': type, ...headers }, read }, this.begin({ signal, timeoutMs }));
+    return this.request(
+      { ...request, headers: { 'content-type': type, ...headers }, read },
+      this.begin({ signal, timeoutMs }),
+    );
   }
 
   // Sends a request to one node after the other, until there is a verdict.
@@ -94,8 +144,12 @@ export class Transport {
     try {
       return await this.#repeat(request, call, state);
     } catch (error) {
-      if (!state.mayBeStored || (error !== call.signal?.reason && VERDICTS.includes(error.code))) throw error;
-      throw Object.assign(new UnknownOutcome(`the write may have been stored: ${error?.message ?? error}`), { cause: error });
+      if (!state.mayBeStored || (error !== call.signal?.reason && VERDICTS.includes(error.code)))
+        throw error;
+      throw Object.assign(
+        new UnknownOutcome(`the write may have been stored: ${error?.message ?? error}`),
+        { cause: error },
+      );
     }
   }
 
@@ -117,8 +171,10 @@ export class Transport {
         return await this.request({ ...requestOf(key), repeat: 'counts_once' }, call);
       } catch (error) {
         const isRefused = error?.code === 'idempotency_key_refused';
-        if (error?.code === 'unknown') throw Object.assign(error, { problem: { idempotency_key: key } });
-        if (isRefused && mayBeUsed) throw new UnknownOutcome(error.message, { idempotency_key: key });
+        if (error?.code === 'unknown')
+          throw Object.assign(error, { problem: { idempotency_key: key } });
+        if (isRefused && mayBeUsed)
+          throw new UnknownOutcome(error.message, { idempotency_key: key });
         if (!isRefused || !key) throw error;
         key = error.problem.idempotency_key;
       }
@@ -127,20 +183,36 @@ export class Transport {
 
   async settingsOf(keyspace, call) {
     const path = `keyspaces/${encodeURIComponent(keyspace)}`;
-    const known = () => this.settings.get(keyspace)?.until > performance.now() && this.settings.get(keyspace);
-    const read = (settings) => this.settings.set(keyspace, { ...having(settings, 'layout'), until: performance.now() + SETTINGS_MS }).get(keyspace);
-    return known() || this.turns.take(path, call, () => known() || this.request({ method: 'GET', path, read }, call));
+    const known = () =>
+      this.settings.get(keyspace)?.until > performance.now() && this.settings.get(keyspace);
+    const read = (settings) =>
+      this.settings
+        .set(keyspace, { ...having(settings, 'layout'), until: performance.now() + SETTINGS_MS })
+        .get(keyspace);
+    return (
+      known() ||
+      this.turns.take(
+        path,
+        call,
+        () => known() || this.request({ method: 'GET', path, read }, call),
+      )
+    );
   }
 
   // Returns the headers of a request, with a current token.
   async headersOf({ headers }, call) {
     let { token } = this.#options;
     if (typeof token === 'function') token = await call.wait('the token', () => fetchToken(token));
-    if (token && !/^\s*[!-~]+\s*$/.test(token)) throw new ShoalError('config', 'invalid token: it must be one word of ASCII characters');
+    if (token && !/^\s*[!-~]+\s*$/.test(token))
+      throw new ShoalError('config', 'invalid token: it must be one word of ASCII characters');
 
     const all = {};
-    for (const [name, value] of present({ ...headers, authorization: token ? `Bearer ${`${token}`.trim()}` : null })) {
-      if (/[^ -~]/.test(value)) throw new ShoalError('config', `invalid value for the header ${name}`);
+    for (const [name, value] of present({
+      ...headers,
+      authorization: token ? `Bearer ${`${token}`.trim()}` : null,
+    })) {
+      if (/[^ -~]/.test(value))
+        throw new ShoalError('config', `invalid value for the header ${name}`);
       all[name.toLowerCase()] = `${value}`;
     }
     return all;
@@ -176,10 +248,15 @@ export class Transport {
         const node = route.choose([...skipped, ...failed]);
         const send = (one) => this.#attempt(one, node, call, state);
         const sent = request.guard ? this.#guarded(request, node, send) : send(request);
-        return sent.then((result) => ({ node, result }), (error) => ({ node, error }));
+        return sent.then(
+          (result) => ({ node, result }),
+          (error) => ({ node, error }),
+        );
       };
-      const { node, result, error } = await (request.isUrgent ? attempt() : this.turns.take('requests', call, attempt, REQUESTS_MAX));
-      if (error === undefined) return this.routes.served(node, [...skipped, ...failed]), result;
+      const { node, result, error } = await (request.isUrgent
+        ? attempt()
+        : this.turns.take('requests', call, attempt, REQUESTS_MAX));
+      if (error === undefined) return (this.routes.served(node, [...skipped, ...failed]), result);
       if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
 
       // A node that enforces a rate quota has not failed. So it is not passed over, and gets the next attempt, too.
@@ -189,14 +266,16 @@ export class Transport {
       }
 
       failed.push(node);
-      if (!mayGoOn(error, failed, route) || (request.canFallBack && error.code === 'unavailable')) throw error;
+      if (!mayGoOn(error, failed, route) || (request.canFallBack && error.code === 'unavailable'))
+        throw error;
       if (failsFast && error.code === 'no_token') throw error;
       this.routes.failed(node, error, request);
       if (error.problem?.code) state.refusal = error;
       if (failsFast) checkRound(state, route);
 
       const ms = pauseAfter(error, failed, route);
-      if ((state.mayBeStored && request.repeat === 'counts_again') || ms >= call.leftMs) throw error;
+      if ((state.mayBeStored && request.repeat === 'counts_again') || ms >= call.leftMs)
+        throw error;
       if (ms > 0) await sleep(ms, call.signal);
       if (call.leftMs <= 0) throw error;
     }
@@ -221,16 +300,23 @@ export class Transport {
     const setsDeadline = !this.#options.failsFast && /^(data|query|batch|transaction)\b/.test(path);
     const usual = {
       timeout_ms: setsDeadline ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
-      level: /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path) ? this.#options.level : null,
+      level: /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path)
+        ? this.#options.level
+        : null,
     };
     const url = urlOf(node, request, usual);
 
     call.signal?.throwIfAborted();
     try {
       const { response, text } = await this.exchange(url, { method, headers, body }, call, ms);
-      return readResponse(url, response, text, { ...request, read: (...all) => (this.routes.heard?.(node, response.headers), read(...all)) });
+      return readResponse(url, response, text, {
+        ...request,
+        read: (...all) => (this.routes.heard?.(node, response.headers), read(...all)),
+      });
     } catch (error) {
-      const isRefused = error !== call.signal?.reason && (error.isUnsent || (error.problem?.code && error.code !== 'unknown'));
+      const isRefused =
+        error !== call.signal?.reason &&
+        (error.isUnsent || (error.problem?.code && error.code !== 'unknown'));
       if (repeat && ms > 0 && !isRefused) state.mayBeStored = true;
       throw error;
     }
@@ -256,14 +342,25 @@ class PageRoutes {
   }
 
   async locate({ keyspaces = [] }, call) {
-    const routeOf = (keyspace) => call.wait('the regions of the keyspace', (signal) => this.#http.routeOf?.(keyspace, signal) ?? this.urls);
+    const routeOf = (keyspace) =>
+      call.wait(
+        'the regions of the keyspace',
+        (signal) => this.#http.routeOf?.(keyspace, signal) ?? this.urls,
+      );
     const [first = this.urls, ...others] = await Promise.all(keyspaces.map(routeOf));
     if (this.urls.length === 0) throw new ShoalError('offline', 'the sandbox has no JSON API');
     const urls = first.filter((url) => others.every((route) => route.includes(url)));
-    if (urls.length === 0) throw new ShoalError('wrong_region', `none of the client's \`nodes\` may serve ${keyspaces.join(' and ')}`);
+    if (urls.length === 0)
+      throw new ShoalError(
+        'wrong_region',
+        `none of the client's \`nodes\` may serve ${keyspaces.join(' and ')}`,
+      );
 
     const avoidedMs = (url) => Math.max(0, (this.#avoidedUntil.get(url) ?? 0) - performance.now());
-    return { count: urls.length, choose: (failed) => cheapest(urls, (url) => [countOf(url, failed), avoidedMs(url)]) };
+    return {
+      count: urls.length,
+      choose: (failed) => cheapest(urls, (url) => [countOf(url, failed), avoidedMs(url)]),
+    };
   }
 
   failed(node) {
@@ -280,7 +377,8 @@ class PageRoutes {
 export function urlOf(node, { path, parameters }, usual) {
   const url = new URL(`${node}/v1/${path}`);
   const missing = present(usual).filter(([name]) => !url.searchParams.has(name));
-  for (const [name, value] of [...missing, ...present(parameters)]) url.searchParams.set(name, value);
+  for (const [name, value] of [...missing, ...present(parameters)])
+    url.searchParams.set(name, value);
   return url;
 }
 
@@ -299,7 +397,10 @@ export function readResponse(url, response, text, { read, mayBeAbsent }) {
 export function errorOf(problem) {
   const { code, detail } = problem;
   if (!code.match(/^[a-z_]+$/)) throw new TypeError('not an error code');
-  const error = code === 'unknown' ? new UnknownOutcome(detail, problem) : new ShoalError(code, detail, problem);
+  const error =
+    code === 'unknown'
+      ? new UnknownOutcome(detail, problem)
+      : new ShoalError(code, detail, problem);
   error.retryable ||= code === 'hints_full' || 'retry_after_ms' in problem;
   return error;
 }
@@ -314,20 +415,36 @@ export function having(body, name) {
 export function unreachable(url, cause) {
   const { code = '', syscall, message } = cause?.cause?.errors?.[0] ?? cause?.cause ?? cause ?? {};
   const isUntrusted = /CERT|UNABLE_TO_VERIFY/.test(code);
-  const isUnsent = isUntrusted || ['connect', 'getaddrinfo'].includes(syscall) || code === 'UND_ERR_CONNECT_TIMEOUT';
-  const advice = isUntrusted ? '; set NODE_EXTRA_CA_CERTS to the file that `shoal connect-info --ca` prints' : '';
-  return Object.assign(new ShoalError(isUntrusted ? 'untrusted' : 'offline', `no response from ${url.origin}: ${message}${advice}`), { cause, isUnsent });
+  const isUnsent =
+    isUntrusted ||
+    ['connect', 'getaddrinfo'].includes(syscall) ||
+    code === 'UND_ERR_CONNECT_TIMEOUT';
+  const advice = isUntrusted
+    ? '; set NODE_EXTRA_CA_CERTS to the file that `shoal connect-info --ca` prints'
+    : '';
+  return Object.assign(
+    new ShoalError(
+      isUntrusted ? 'untrusted' : 'offline',
+      `no response from ${url.origin}: ${message}${advice}`,
+    ),
+    { cause, isUnsent },
+  );
 }
 
 // Whether a further attempt may succeed. Another node may have a certificate that this client trusts, or another region.
 export const mayGoOn = ({ code, retryable }, failed, { count }) =>
-  ['untrusted', 'wrong_region'].includes(code) ? failed.length < count : retryable && code !== 'stale';
+  ['untrusted', 'wrong_region'].includes(code)
+    ? failed.length < count
+    : retryable && code !== 'stale';
 
 // Returns how long to wait: not at all until each node was tried, unless the node has named a delay.
 export function pauseAfter(error, failed, { count }) {
   const rounds = Math.floor(failed.length / count);
   const named = error.code === 'no_token' ? PAUSE_MS_MAX : error.problem?.retry_after_ms;
-  return Math.max(rounds && Math.random() * Math.min(PAUSE_FIRST_MS * 2 ** rounds, PAUSE_MS_MAX), named ?? 0);
+  return Math.max(
+    rounds && Math.random() * Math.min(PAUSE_FIRST_MS * 2 ** rounds, PAUSE_MS_MAX),
+    named ?? 0,
+  );
 }
 
 // Waits for the delay that a rate quota names. Throws `error` if the call would end before that.
@@ -349,7 +466,8 @@ function checkRound({ failed, refusal }, route) {
 
 // Returns the first item whose list of costs is the least.
 export function cheapest(items, costsOf) {
-  const compare = ([, one], [, other]) => one.map((cost, at) => cost - other[at]).find(Boolean) ?? 0;
+  const compare = ([, one], [, other]) =>
+    one.map((cost, at) => cost - other[at]).find(Boolean) ?? 0;
   return items.map((item) => [item, costsOf(item)]).sort(compare)[0][0];
 }
 
@@ -361,9 +479,15 @@ async function fetchToken(source) {
   try {
     return await source();
   } catch (error) {
-    throw error instanceof ShoalError ? error : new ShoalError('no_token', `the token function failed: ${error?.message ?? error}`);
+    throw error instanceof ShoalError
+      ? error
+      : new ShoalError('no_token', `the token function failed: ${error?.message ?? error}`);
   }
 }
 
 const present = (object) => Object.entries(object ?? {}).filter(([, value]) => value != null);
-const foreign = (url, { status }) => Object.assign(new ShoalError('protocol', `${url.host}: the response ${status} is not from a node of Shoal`), { retryable: true });
+const foreign = (url, { status }) =>
+  Object.assign(
+    new ShoalError('protocol', `${url.host}: the response ${status} is not from a node of Shoal`),
+    { retryable: true },
+  );

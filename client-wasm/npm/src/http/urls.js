@@ -5,11 +5,17 @@ import { ShoalError } from '../errors.js';
 // Returns the origins that the option `nodes` names. `fetch` cannot check the pin of a `shoal://` URL, so the platform verifies
 // those nodes, except on this machine.
 export const originsOf = (nodes) =>
-  [nodes].flat().filter(Boolean).flatMap((url) => /^shoal:\/\/([^/?]*)/.exec(url)?.[1].split(',').map(urlOf) ?? url).map((url) => new URL(url).origin);
-const urlOf = (host) => `http${/^(localhost|127(\.\d+){3}|\[::1])(:\d+)?$/.test(host) ? '' : 's'}://${host}${/:\d+$/.test(host) ? '' : ':7400'}`;
+  [nodes]
+    .flat()
+    .filter(Boolean)
+    .flatMap((url) => /^shoal:\/\/([^/?]*)/.exec(url)?.[1].split(',').map(urlOf) ?? url)
+    .map((url) => new URL(url).origin);
+const urlOf = (host) =>
+  `http${/^(localhost|127(\.\d+){3}|\[::1])(:\d+)?$/.test(host) ? '' : 's'}://${host}${/:\d+$/.test(host) ? '' : ':7400'}`;
 
 // Returns the path of a URL with these parts.
 export function pathOf(...parts) {
-  if (parts.some((part) => /^\.\.?$/.test(part))) throw new ShoalError('bad_request', 'a URL cannot have the parts `.` and `..`');
+  if (parts.some((part) => /^\.\.?$/.test(part)))
+    throw new ShoalError('bad_request', 'a URL cannot have the parts `.` and `..`');
   return parts.map(encodeURIComponent).join('/');
 }

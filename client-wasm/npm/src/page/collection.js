@@ -14,8 +14,15 @@ import { COUNTER, FLAG, Handle, MAP, REGISTER, SET, checkKey } from './handles.j
 const FEED_ROWS = 200;
 const FEED_MS = 10;
 
-const checkUnlimited = ({ aggregates, limit }) => check(!aggregates[0] || !limit, 'limit', 'aggregates cover all matching rows; remove the limit');
-const remoteRow = (access) => ({ collection, context, ...row }) => ({ ...row, ...(!access.name && { collection }), pending: false });
+const checkUnlimited = ({ aggregates, limit }) =>
+  check(!aggregates[0] || !limit, 'limit', 'aggregates cover all matching rows; remove the limit');
+const remoteRow =
+  (access) =>
+  ({ collection, context, ...row }) => ({
+    ...row,
+    ...(!access.name && { collection }),
+    pending: false,
+  });
 
 // What collections and documents share. `access` is the client's part for one path (`Shoal.#access`). `form` converts rows:
 // `local(key, reading)` and `remote(row)` to results, and `changed(key, reading)` for the feed. Each may leave a row out.
@@ -24,7 +31,9 @@ export class Source extends Observable {
   #form;
   #levels = new Map();
   #lives = new Map();
-  #collected = new FinalizationRegistry((id) => this.#lives.get(id)?.deref() || this.#lives.delete(id));
+  #collected = new FinalizationRegistry(
+    (id) => this.#lives.get(id)?.deref() || this.#lives.delete(id),
+  );
 
   constructor(access, form) {
     super();
@@ -56,14 +65,17 @@ export class Source extends Observable {
     await this.#keep(rows.range);
     const stop = rows.subscribe(() => onProgress?.(rows.size));
     let failure;
-    await until(() => rows.isComplete || (failure = rows.failure) || !rows.isKept, signal).finally(stop);
+    await until(() => rows.isComplete || (failure = rows.failure) || !rows.isKept, signal).finally(
+      stop,
+    );
     if (failure) throw failure;
     if (!rows.isComplete) rows.checkKept();
     return this;
   }
 
   level(name) {
-    if (!this.#levels.has(name)) this.#levels.set(name, new this.constructor(this.#access.atLevel(name), this.#form.schema));
+    if (!this.#levels.has(name))
+      this.#levels.set(name, new this.constructor(this.#access.atLevel(name), this.#form.schema));
     return this.#levels.get(name);
   }
 
@@ -78,11 +90,19 @@ export class Source extends Observable {
   async find(query, options) {
     const { rows, name, ask } = this.#access;
     const checked = new Query(query, name);
-    for (const { name } of checked.aggregates) check(false, name, 'aggregates return no rows; use `aggregate`');
+    for (const { name } of checked.aggregates)
+      check(false, name, 'aggregates return no rows; use `aggregate`');
     const { local, remote, digits } = this.#formOf(checked);
-    if (await this.#mustAsk(checked, options)) return find(ask, query, options?.signal, remote, digits);
+    if (await this.#mustAsk(checked, options))
+      return find(ask, query, options?.signal, remote, digits);
     const page = await select(name, rows, checked, local);
-    return { ...page, complete: true, index: null, examined: rows.size, fromCache: this.state !== 'live' };
+    return {
+      ...page,
+      complete: true,
+      index: null,
+      examined: rows.size,
+      fromCache: this.state !== 'live',
+    };
   }
 
   async count(query, options) {
@@ -94,7 +114,9 @@ export class Source extends Observable {
     const checked = new Query(query, name);
     checkUnlimited(checked);
     check(!query?.select, 'count', 'a count returns no rows; remove `select`');
-    const { result } = await ((await this.#mustAsk(checked, options)) ? aggregate(ask, query, options?.signal) : totalsOf(name, rows, checked));
+    const { result } = await ((await this.#mustAsk(checked, options))
+      ? aggregate(ask, query, options?.signal)
+      : totalsOf(name, rows, checked));
     if (result.error) throw result.error;
     return result;
   }
@@ -107,7 +129,9 @@ export class Source extends Observable {
     rows.checkKept();
     let live = this.#lives.get(id)?.deref();
     if (!live) {
-      live = checked.aggregates[0] ? liveTotals(name, rows, checked) : new Live(name, rows, checked, this.#formOf(checked).local);
+      live = checked.aggregates[0]
+        ? liveTotals(name, rows, checked)
+        : new Live(name, rows, checked, this.#formOf(checked).local);
       this.#lives.set(id, new WeakRef(live));
       this.#collected.register(live, id);
     }
@@ -129,13 +153,19 @@ export class Source extends Observable {
   // Selected fields pass no schema, and are no read on which a write could build.
   #formOf({ select }) {
     if (select.length === 0) return { ...this.#form, digits: this.source.digits };
-    return { local: (key, reading) => projectionOf(key, reading, select), remote: remoteRow(this.#access) };
+    return {
+      local: (key, reading) => projectionOf(key, reading, select),
+      remote: remoteRow(this.#access),
+    };
   }
 
   async #mustAsk({ range }, { signal, fromNodes } = {}) {
     const { rows, until, asksNodes } = this.#access;
     fromNodes ||= asksNodes;
-    await until(() => fromNodes || (rows.isTold && (rows.has(range) || !rows.keeps(range) || rows.error)), signal);
+    await until(
+      () => fromNodes || (rows.isTold && (rows.has(range) || !rows.keeps(range) || rows.error)),
+      signal,
+    );
     return fromNodes || !rows.has(range);
   }
 }
@@ -147,16 +177,32 @@ export class Collection extends Source {
     super(access, {
       local: rowOf,
       remote: remoteRow(access),
-      changed: (key, reading) => ({ key, pending: reading.pending, get value() { return rowOf(key, reading).value; } }),
+      changed: (key, reading) => ({
+        key,
+        pending: reading.pending,
+        get value() {
+          return rowOf(key, reading).value;
+        },
+      }),
     });
     this.#access = access;
   }
 
-  register(key) { return this.#handle(key, REGISTER); }
-  counter(key) { return this.#handle(key, COUNTER); }
-  set(key) { return this.#handle(key, SET); }
-  flag(key) { return this.#handle(key, FLAG); }
-  map(key) { return this.#handle(key, MAP); }
+  register(key) {
+    return this.#handle(key, REGISTER);
+  }
+  counter(key) {
+    return this.#handle(key, COUNTER);
+  }
+  set(key) {
+    return this.#handle(key, SET);
+  }
+  flag(key) {
+    return this.#handle(key, FLAG);
+  }
+  map(key) {
+    return this.#handle(key, MAP);
+  }
 
   delete(key) {
     return this.register(key).delete();
@@ -180,7 +226,7 @@ export function feed(rows, convert, listener, prefix = '', range) {
   const note = (key) => key.startsWith(prefix) && due.add(key);
 
   const emit = () => {
-    for (const end = performance.now() + FEED_MS; rows.isTold && !isStopped && !rows.isOver; ) {
+    for (const end = performance.now() + FEED_MS; rows.isTold && !isStopped && !rows.isOver;) {
       keys ??= (stops.push(rows.follow(note)), rows.keys());
       for (let count = 0; count < FEED_ROWS && !isListed; count++) {
         const { value, done } = keys.next();
@@ -193,8 +239,9 @@ export function feed(rows, convert, listener, prefix = '', range) {
         due.delete(key);
         const reading = rows.peek(key);
         const change = reading?.view.length > 0 && convert(key, reading);
-        if (change) changes.push(change), shown.add(key);
-        else if (shown.delete(key)) changes.push({ key, value: undefined, pending: reading?.pending ?? false });
+        if (change) (changes.push(change), shown.add(key));
+        else if (shown.delete(key))
+          changes.push({ key, value: undefined, pending: reading?.pending ?? false });
         if (++count === FEED_ROWS) break;
       }
 
@@ -202,7 +249,8 @@ export function feed(rows, convert, listener, prefix = '', range) {
       const isComplete = rows.has(range ?? rows.range) && (wasComplete || !hasMore);
       // Before the call, so that a listener that throws still gets the other rows.
       if (hasMore) isScheduled ||= nextTask().then(() => ((isScheduled = false), emit()));
-      if (changes.length > 0 || isComplete !== wasComplete) listener(changes, (wasComplete = isComplete));
+      if (changes.length > 0 || isComplete !== wasComplete)
+        listener(changes, (wasComplete = isComplete));
       if (!hasMore || performance.now() > end) return;
     }
   };

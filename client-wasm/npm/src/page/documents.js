@@ -59,7 +59,8 @@ export class Documents extends Source {
   async get(id, options) {
     const reading = await this.#access.read(checkKey(id), options?.signal).catch((error) => {
       // A document that was inserted here is known without its collection.
-      if (error.code === 'not_available_offline' && !this.#access.asksNodes && this.source.get(id)) return this.source.get(id);
+      if (error.code === 'not_available_offline' && !this.#access.asksNodes && this.source.get(id))
+        return this.source.get(id);
       throw error;
     });
     this.#note(id, reading.view);
@@ -118,7 +119,8 @@ export class Documents extends Source {
   }
 
   #verdict(id, reading) {
-    if (!this.#verdicts.has(reading)) this.#verdicts.set(reading, this.#check(id, rowOf(id, reading).value));
+    if (!this.#verdicts.has(reading))
+      this.#verdicts.set(reading, this.#check(id, rowOf(id, reading).value));
     return this.#verdicts.get(reading);
   }
 
@@ -126,7 +128,9 @@ export class Documents extends Source {
   #check(id, fields) {
     try {
       if (!isObject(fields)) throw new Error('a document must be an object');
-      const { value, issues, then } = this.#schema?.validate({ ...fields, id }) ?? { value: fields };
+      const { value, issues, then } = this.#schema?.validate({ ...fields, id }) ?? {
+        value: fields,
+      };
       if (then) throw new Error('the schema must be synchronous');
       return issues ? { issues } : { document: { ...value, id } };
     } catch (error) {
@@ -138,15 +142,30 @@ export class Documents extends Source {
     if ((fields?.id ?? key) !== key) throw new ShoalError('bad_request', '`id` cannot change');
     const parts = partsOf(fields, [], form).filter(([, , , path]) => path[0] !== 'id');
     return this.#access.write({ key: checkKey(key), what: 'patch', form, text: parts }, (write) => {
-      if (!form) for (const part of parts) part.push(keptExpiry(this.source, key, part[3], write.conflict));
+      if (!form)
+        for (const part of parts) part.push(keptExpiry(this.source, key, part[3], write.conflict));
       if (!this.#schema) return;
       // Without the document, only the fields that the patch replaces can be judged.
       const isWhole = form || this.source.knows(key);
-      const view = preview((isWhole && this.source.get(key)?.view) || [], isWhole ? write : { ...write, form: 'document' });
+      const view = preview(
+        (isWhole && this.source.get(key)?.view) || [],
+        isWhole ? write : { ...write, form: 'document' },
+      );
       const names = ({ path = [] }) => path.map((one) => one.key ?? one);
-      const isReplaced = (issue) => parts.some(([what, , , path]) => /put|delete/.test(what) && path.every((name, at) => name === names(issue)[at]));
-      const issues = view.length > 0 && this.#check(key, rowOf(key, { view }).value).issues?.filter((issue) => isWhole || isReplaced(issue));
-      if (issues?.length) throw new ShoalError('invalid', [...names(issues[0]), issues[0].message].join(': '), { issues });
+      const isReplaced = (issue) =>
+        parts.some(
+          ([what, , , path]) =>
+            /put|delete/.test(what) && path.every((name, at) => name === names(issue)[at]),
+        );
+      const issues =
+        view.length > 0 &&
+        this.#check(key, rowOf(key, { view }).value).issues?.filter(
+          (issue) => isWhole || isReplaced(issue),
+        );
+      if (issues?.length)
+        throw new ShoalError('invalid', [...names(issues[0]), issues[0].message].join(': '), {
+          issues,
+        });
     });
   }
 }
@@ -154,18 +173,30 @@ export class Documents extends Source {
 // Returns a query in which `id` names the key.
 function byKey(query) {
   const path = (text) => (Array.isArray(text) ? text.map(path) : text === 'id' ? KEY : text);
-  const where = (conditions) => mapEntries(conditions, ([name, tests]) => [path(name), Array.isArray(tests) ? tests.map(where) : tests]);
-  return mapEntries(query, ([name, value]) => [name, name === 'where' ? where(value) : /order|select|sum|min|max/.test(name) ? path(value) : value]);
+  const where = (conditions) =>
+    mapEntries(conditions, ([name, tests]) => [
+      path(name),
+      Array.isArray(tests) ? tests.map(where) : tests,
+    ]);
+  return mapEntries(query, ([name, value]) => [
+    name,
+    name === 'where' ? where(value) : /order|select|sum|min|max/.test(name) ? path(value) : value,
+  ]);
 }
 
-const mapEntries = (value, change) => (isObject(value) ? Object.fromEntries(Object.entries(value).map(change)) : value);
+const mapEntries = (value, change) =>
+  isObject(value) ? Object.fromEntries(Object.entries(value).map(change)) : value;
 
 // Returns a view that has only the expiries of a row's `lifetime`.
-const viewOf = ({ expires_at, fields }) => [{
-  type: fields ? 'map' : 'register',
-  value: fields && Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, viewOf(field)])),
-  expiresAt: expires_at ?? undefined,
-}];
+const viewOf = ({ expires_at, fields }) => [
+  {
+    type: fields ? 'map' : 'register',
+    value:
+      fields &&
+      Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, viewOf(field)])),
+    expiresAt: expires_at ?? undefined,
+  },
+];
 
 // Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a field ends with its document
 // in any case. It gets no date for that, because the document may be prolonged before an offline update arrives.
@@ -174,7 +205,9 @@ function keptExpiry(rows, key, path, conflict) {
   // A read of a node can be old. A date that has passed would make the update vanish.
   const shown = (view) => view.findLast((one) => rows.knows(key) || !(one.expiresAt <= rows.time));
   const end = shown(view)?.expiresAt;
-  const field = path.map((_, depth) => shown(at(view, path.slice(0, depth + 1)))).find((one) => one?.type === 'register');
+  const field = path
+    .map((_, depth) => shown(at(view, path.slice(0, depth + 1))))
+    .find((one) => one?.type === 'register');
   const kept = field ? field.expiresAt : end;
   return conflict === 'delete_wins' && kept >= end ? undefined : kept;
 }

@@ -26,7 +26,7 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
     if (hasUser && shoal.status.state === 'online') timer = setTimeout(load, ms);
   };
   const show = (groups) => {
-    if (JSON.stringify(groups) !== JSON.stringify(mine.value)) mine.set(groups), save({ groups });
+    if (JSON.stringify(groups) !== JSON.stringify(mine.value)) (mine.set(groups), save({ groups }));
   };
   const load = async () => {
     refresh(REFRESH_MS);
@@ -67,16 +67,23 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
       isUsed = true;
       return mine;
     },
-    create: (kind) => change(requests.createGroup(kind)).catch((error) => {
-      throw error.code === 'forbidden' ? new ShoalError(error.code, `${error.message}: \`${kind}\``, error.problem) : error;
-    }),
+    create: (kind) =>
+      change(requests.createGroup(kind)).catch((error) => {
+        throw error.code === 'forbidden'
+          ? new ShoalError(error.code, `${error.message}: \`${kind}\``, error.problem)
+          : error;
+      }),
     async invite(group, options) {
       const { role, email, expires_in: expiresIn } = only(options, 'role email expires_in', '');
       return change(requests.invite(group, role, { email, expiresIn }));
     },
     async accept(code) {
       const [, group, secret] = /^(\w+)\.(\w+)$/.exec(code) ?? [];
-      if (!group) throw new ShoalError('bad_request', '`accept` takes the `code` that `invite` returns, without the rest of a link');
+      if (!group)
+        throw new ShoalError(
+          'bad_request',
+          '`accept` takes the `code` that `invite` returns, without the rest of a link',
+        );
       return change(requests.accept(group, secret));
     },
     show: (group) => requests.showGroup(group),

@@ -42,7 +42,11 @@ export class Handle extends Observable {
     if (type === MAP) {
       const field = (type) => (name) => new Handle(access, key, [...path, checkName(name)], type);
       Object.assign(this, {
-        register: field(REGISTER), counter: field(COUNTER), set: field(SET), flag: field(FLAG), map: field(MAP),
+        register: field(REGISTER),
+        counter: field(COUNTER),
+        set: field(SET),
+        flag: field(FLAG),
+        map: field(MAP),
       });
     }
   }
@@ -59,7 +63,8 @@ export class Handle extends Observable {
 
   // When the last of the siblings expires, in milliseconds since 1970.
   get expiresAt() {
-    return at(this.#reading()?.view ?? [], this.#path).find(({ type }) => type === 'register')?.expiresAt;
+    return at(this.#reading()?.view ?? [], this.#path).find(({ type }) => type === 'register')
+      ?.expiresAt;
   }
 
   // Whether a write to the object has not reached enough nodes yet.
@@ -112,7 +117,9 @@ export class Handle extends Observable {
     const { name } = this.#type;
     const written = (this.#path.length > 0 && pick(view, this.#path, 'register')) || [];
     const base = written.filter((one) => editedAs(one) === name).at(-1);
-    return pick(view, this.#path, name) ?? (Array.isArray(base) ? inOrder([...base]) : base) ?? null;
+    return (
+      pick(view, this.#path, name) ?? (Array.isArray(base) ? inOrder([...base]) : base) ?? null
+    );
   }
 }
 
@@ -121,9 +128,16 @@ const NO_ELEMENTS = new Set();
 const NO_FIELDS = Object.freeze({});
 
 // The types: how each one shows its live content (`undefined`: unknown, `null`: none), and its operations.
-const shows = (empty, of = (live) => live) => (live) => (live === undefined ? undefined : live === null ? empty : of(live));
+const shows =
+  (empty, of = (live) => live) =>
+  (live) =>
+    live === undefined ? undefined : live === null ? empty : of(live);
 
-export const REGISTER = { name: 'register', shown: shows(null, (siblings) => siblings.at(-1)), operations: { put } };
+export const REGISTER = {
+  name: 'register',
+  shown: shows(null, (siblings) => siblings.at(-1)),
+  operations: { put },
+};
 export const FLAG = {
   name: 'flag',
   shown: shows(false),
@@ -146,13 +160,15 @@ export const SET = {
 export const MAP = { name: 'map', shown: shows(NO_FIELDS, plainMap), operations: {} };
 
 export function checkKey(key) {
-  if (typeof key !== 'string' || key === '') throw new ShoalError('bad_request', 'a key must be a non-empty string');
+  if (typeof key !== 'string' || key === '')
+    throw new ShoalError('bad_request', 'a key must be a non-empty string');
   return checkName(key);
 }
 
 // Names are stored in UTF-8, where half of a surrogate pair would become U+FFFD.
 export function checkName(name) {
-  if (!isText(name) || /\p{Cs}/u.test(name)) throw new ShoalError('bad_request', 'a name or an element must be a well-formed string');
+  if (!isText(name) || /\p{Cs}/u.test(name))
+    throw new ShoalError('bad_request', 'a name or an element must be a well-formed string');
   return name;
 }
 
@@ -172,10 +188,13 @@ export const removeFromSet = (...elements) => new Change(elements.map(SET.operat
 // Splits a document or a merge patch (RFC 7396) into operations, each followed by its path.
 export function partsOf(value, path, isWhole) {
   if (isFields(value) && path.length < DEPTH_MAX) {
-    const parts = Object.entries(value).flatMap(([name, field]) => (field === undefined ? [] : partsOf(field, [...path, checkName(name)], isWhole)));
+    const parts = Object.entries(value).flatMap(([name, field]) =>
+      field === undefined ? [] : partsOf(field, [...path, checkName(name)], isWhole),
+    );
     return parts.length === 0 && isWhole && path.length > 0 ? [[...putJson({}), path]] : parts;
   }
-  if (path.length === 0) throw new ShoalError('bad_request', 'a document or a patch must be a plain object');
+  if (path.length === 0)
+    throw new ShoalError('bad_request', 'a document or a patch must be a plain object');
   if (value instanceof Change) return value.operations.map((operation) => [...operation, path]);
   if (value === null && !isWhole) return [['delete', '', '', path]];
   return [[...putJson(value, path), path]];
@@ -208,7 +227,10 @@ const maps = new WeakMap();
 // Converts a map to plain values; always the same object for the same map.
 function plainMap(fields) {
   if (!maps.has(fields)) {
-    const plain = ([field, view]) => [field, view[0] && TYPES[view.at(-1).type].shown(view.at(-1).value)];
+    const plain = ([field, view]) => [
+      field,
+      view[0] && TYPES[view.at(-1).type].shown(view.at(-1).value),
+    ];
     maps.set(fields, Object.freeze(Object.fromEntries(Object.entries(fields).map(plain))));
   }
   return maps.get(fields);

@@ -63,11 +63,16 @@ export class Mirror {
 
   change({ collections, subscriptions, skew, staged = [] }) {
     this.skew = skew;
-    for (const [keyspace, name, code, text] of subscriptions) this.known(keyspace, name)?.subscription(code, text);
+    for (const [keyspace, name, code, text] of subscriptions)
+      this.known(keyspace, name)?.subscription(code, text);
     for (const change of collections) {
-      const pages = change.pages.map(([start, bytes]) => [start, typeof bytes === 'number' ? this.#staged.get(bytes) : bytes]);
+      const pages = change.pages.map(([start, bytes]) => [
+        start,
+        typeof bytes === 'number' ? this.#staged.get(bytes) : bytes,
+      ]);
       // If a message was lost, the tab has already asked again.
-      if (!change.isWhole || pages.every(([, bytes]) => bytes)) this.known(change.keyspace, change.name)?.change({ ...change, pages });
+      if (!change.isWhole || pages.every(([, bytes]) => bytes))
+        this.known(change.keyspace, change.name)?.change({ ...change, pages });
     }
     for (const number of staged) this.#staged.delete(number);
   }
@@ -198,7 +203,11 @@ class Rows extends Observable {
 
   // Throws unless this tab gets the changes of a range.
   checkKept(range = this.range) {
-    if (!this.keeps(range)) throw new ShoalError('bad_request', `this tab does not keep these keys of ${this.path}; use \`keep\` or shoal-client/below`);
+    if (!this.keeps(range))
+      throw new ShoalError(
+        'bad_request',
+        `this tab does not keep these keys of ${this.path}; use \`keep\` or shoal-client/below`,
+      );
   }
 
   // Takes the state of the subscription: `live`, `behind`, or the code and message of an error.
@@ -218,7 +227,11 @@ class Rows extends Observable {
   // Returns whether `size` is above `count`, without reading all pages.
   exceeds(count) {
     let sum = 0;
-    return this.#pending.size > count || this.#pages.some((page) => (sum += rowCount(page)) > count) || this.size > count;
+    return (
+      this.#pending.size > count ||
+      this.#pages.some((page) => (sum += rowCount(page)) > count) ||
+      this.size > count
+    );
   }
 
   // Returns the reading of a key: the same object until the key changes.
@@ -254,21 +267,24 @@ class Rows extends Observable {
       if (!query.reaches(pages[at][0], pages[at + 1]?.[0], bound?.())) continue;
       const rows = rowsOf(pages[at]).filter(({ key }) => !written.has(key));
       const rules = this.#rules();
-      for (const row of query.reverse ? rows.reverse() : rows) visit(row.key, this.#project(row, query, rules));
+      for (const row of query.reverse ? rows.reverse() : rows)
+        visit(row.key, this.#project(row, query, rules));
       yield;
     }
   }
 
   *keys() {
     const written = this.#written();
-    for (const page of this.#pages) for (const { key } of rowsOf(page)) written.delete(key), yield key;
+    for (const page of this.#pages)
+      for (const { key } of rowsOf(page)) (written.delete(key), yield key);
     yield* written;
   }
 
   // Returns the keys that have changed since a version; nothing if they are too many.
   changesSince(version) {
     const count = this.version - version;
-    if (count <= Math.min(this.#changes.length, CHANGES_MAX)) return new Set(this.#changes.slice(-count));
+    if (count <= Math.min(this.#changes.length, CHANGES_MAX))
+      return new Set(this.#changes.slice(-count));
   }
 
   // Calls `onKey` with each key whose reading changes. Returns a function that ends this.
@@ -281,8 +297,14 @@ class Rows extends Observable {
   // write is durable or refused.
   write(write, isLater) {
     const { key } = write;
-    this.#changeOwn(key, (own) => (isLater ? [...own.filter((one) => !isLater(one)), write, ...own.filter(isLater)] : [...own, write]));
-    return () => this.#own.get(key)?.includes(write) && this.#changeOwn(key, (own) => own.filter((one) => one !== write));
+    this.#changeOwn(key, (own) =>
+      isLater
+        ? [...own.filter((one) => !isLater(one)), write, ...own.filter(isLater)]
+        : [...own, write],
+    );
+    return () =>
+      this.#own.get(key)?.includes(write) &&
+      this.#changeOwn(key, (own) => own.filter((one) => one !== write));
   }
 
   refuse(error) {
@@ -357,8 +379,13 @@ class Rows extends Observable {
 
   #withOwn(key, told) {
     const own = this.#own.get(key);
-    const later = own?.slice(own.findLastIndex((write) => this.#included.has(write) || told?.writes.includes(write.id)) + 1);
-    return later?.length && (told || this.knows(key) || this.keeps(only(key))) ? previewed(told, later) : told;
+    const later = own?.slice(
+      own.findLastIndex((write) => this.#included.has(write) || told?.writes.includes(write.id)) +
+        1,
+    );
+    return later?.length && (told || this.knows(key) || this.keeps(only(key)))
+      ? previewed(told, later)
+      : told;
   }
 
   #told(key) {
@@ -367,7 +394,9 @@ class Rows extends Observable {
     if (!pending && !row) return;
     // A copy, so that the reading does not keep an old page in memory.
     const [object, , , ...more] = pending ?? [objectOf(row).slice()];
-    return new Reading([object, this.#conflict, this.#rules().time, ...more], (ends) => this.#expireAt(key, ends));
+    return new Reading([object, this.#conflict, this.#rules().time, ...more], (ends) =>
+      this.#expireAt(key, ends),
+    );
   }
 
   #row(key) {
@@ -405,7 +434,11 @@ class Rows extends Observable {
   #wakeAt(time) {
     clearTimeout(this.#timer);
     this.#nextEnd = time;
-    if (time < Infinity) this.#timer = setTimeout(() => this.#expire(), Math.min(time - this.#rules().time + 1, TIMER_MAX_MS));
+    if (time < Infinity)
+      this.#timer = setTimeout(
+        () => this.#expire(),
+        Math.min(time - this.#rules().time + 1, TIMER_MAX_MS),
+      );
   }
 
   #expire() {

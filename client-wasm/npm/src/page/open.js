@@ -12,15 +12,30 @@ import { isText } from '../values/json.js';
 import { Shoal } from './shoal.js';
 
 export function open(options = {}) {
-  const { nodes = globalThis.location?.origin, storage, wasm, signal, region, failover, level, transport, webSocket = globalThis.WebSocket } = options;
+  const {
+    nodes = globalThis.location?.origin,
+    storage,
+    wasm,
+    signal,
+    region,
+    failover,
+    level,
+    transport,
+    webSocket = globalThis.WebSocket,
+  } = options;
   const urls = originsOf(nodes);
-  if (urls.length === 0) throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
+  if (urls.length === 0)
+    throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
   levelNumber(level);
   signal?.throwIfAborted();
 
-  const { token, account: given = isText(token) ? { sub: token.slice(-8), ...claims(token) } : undefined } = options;
+  const {
+    token,
+    account: given = isText(token) ? { sub: token.slice(-8), ...claims(token) } : undefined,
+  } = options;
   const { iss, sub } = isText(given) ? { sub: given } : (given ?? {});
-  if (token && given !== null && !sub) throw new ShoalError('config', 'give `account`: { iss, sub }, or null without a user');
+  if (token && given !== null && !sub)
+    throw new ShoalError('config', 'give `account`: { iss, sub }, or null without a user');
 
   // Each account has its own store, so that the next person who uses this browser does not find the data of the last one.
   // A client in memory must neither use nor delete what is saved beside a store.
@@ -28,8 +43,22 @@ export function open(options = {}) {
   const loading = load(wasm);
   // Only the tab that leads needs the module, and reports its failure.
   loading.catch(() => {});
-  const settings = { urls, region, failover, level, transport, webSocket, loading, hasUser: iss, token: tokensOf({ iss, sub }, sub && token) };
-  const shoal = new Shoal(name, settings, storage === 'memory' ? new MemoryStore() : openStore(name));
+  const settings = {
+    urls,
+    region,
+    failover,
+    level,
+    transport,
+    webSocket,
+    loading,
+    hasUser: iss,
+    token: tokensOf({ iss, sub }, sub && token),
+  };
+  const shoal = new Shoal(
+    name,
+    settings,
+    storage === 'memory' ? new MemoryStore() : openStore(name),
+  );
   signal?.addEventListener('abort', () => shoal.close());
   return shoal;
 }

@@ -22,27 +22,69 @@ export class Outbox extends Variable {
   show(ofEngine, records, isAll) {
     let isNew = ofEngine;
     if (isAll) this.#refused.clear();
-    for (const [key, record] of records) if (record?.failure ? this.#refused.set(key, record) : this.#refused.delete(key)) isNew = true;
+    for (const [key, record] of records)
+      if (record?.failure ? this.#refused.set(key, record) : this.#refused.delete(key))
+        isNew = true;
     if (!isNew) return;
 
     const [text, ...bytes] = (this.#ofEngine = ofEngine ?? this.#ofEngine);
     const known = new Map(this.value.map((one) => [one.id, one]));
     const all = [
-      ...[...this.#refused.values()].map(({ write, failure }) => ({ ...write, ...failure, id: `w${write.id}`, operation: operationOf(bytes, write) })),
+      ...[...this.#refused.values()].map(({ write, failure }) => ({
+        ...write,
+        ...failure,
+        id: `w${write.id}`,
+        operation: operationOf(bytes, write),
+      })),
       ...JSON.parse(text).map((one) => ({ ...one, operation: JSON.parse(one.operation) })),
-    ].map(({ id, keyspace, collection, key, code, message, operation: [operation, about, ...fields] }) => {
-      const path = collection ? `${keyspace}/${collection}` : keyspace;
-      if (!known.has(id)) warn('write to', path, code, message);
-      return known.get(id) ?? { id, path, key, fields, code, message, operation, value: valueOf(about, bytes) };
-    });
+    ].map(
+      ({
+        id,
+        keyspace,
+        collection,
+        key,
+        code,
+        message,
+        operation: [operation, about, ...fields],
+      }) => {
+        const path = collection ? `${keyspace}/${collection}` : keyspace;
+        if (!known.has(id)) warn('write to', path, code, message);
+        return (
+          known.get(id) ?? {
+            id,
+            path,
+            key,
+            fields,
+            code,
+            message,
+            operation,
+            value: valueOf(about, bytes),
+          }
+        );
+      },
+    );
     if (all.length !== known.size || all.some(({ id }) => !known.has(id))) this.set(all);
   }
 }
 
 // Returns a write in the form of `plain::operation`.
 function operationOf(bytes, { what, form, text, path }) {
-  if (what === 'patch') return [form ? 'insert' : 'update', text.map(([what, form, text, path]) => operationOf(bytes, { what, form, text, path }))];
-  return [what, form === 'binary' ? { bytes: bytes.push(text) - 1 } : form === 'text' ? text : text ? { [form]: text } : null, ...path];
+  if (what === 'patch')
+    return [
+      form ? 'insert' : 'update',
+      text.map(([what, form, text, path]) => operationOf(bytes, { what, form, text, path })),
+    ];
+  return [
+    what,
+    form === 'binary'
+      ? { bytes: bytes.push(text) - 1 }
+      : form === 'text'
+        ? text
+        : text
+          ? { [form]: text }
+          : null,
+    ...path,
+  ];
 }
 
 function valueOf(about, bytes) {
@@ -53,6 +95,8 @@ function valueOf(about, bytes) {
   };
   return about.reduce((fields, [what, given, ...path]) => {
     const value = argument(given, bytes) ?? null;
-    return /put|delete/.test(what) ? put(fields, path, () => value) : put(fields, [...path, what], (all = []) => [...all, value]);
+    return /put|delete/.test(what)
+      ? put(fields, path, () => value)
+      : put(fields, [...path, what], (all = []) => [...all, value]);
   }, {});
 }

@@ -9,7 +9,8 @@ import { argument, at, pick } from '../values/views.js';
 
 export function preview(view, write) {
   const { path, what, form, conflict } = write;
-  const needsDocument = conflict === 'delete_wins' && (path.length > 0 || (what === 'patch' && !form));
+  const needsDocument =
+    conflict === 'delete_wins' && (path.length > 0 || (what === 'patch' && !form));
   return needsDocument && view.length === 0 ? view : applied(view, path, write);
 }
 
@@ -34,17 +35,28 @@ function applied(view, [field, ...path], write) {
   if (!EDITS[what]) return isBase(written.at(-1)) ? changed(view, 'register') : view;
   const values = written.map((one) => (isBase(one) ? EDITS[what](one, value) : one));
   const texts = values.map(stringify);
-  return changed(view, 'register', values.filter((_, index) => !texts.includes(texts[index], index + 1)));
+  return changed(
+    view,
+    'register',
+    values.filter((_, index) => !texts.includes(texts[index], index + 1)),
+  );
 }
 
 function patched(view, parts, { form: isWhole }) {
   if (!isWhole && view.length > 0 && !pick(view, [], 'map')) return view;
-  const apply = (view, [what, form, text, path, expiresAt]) => applied(view, path, { what, form, text, path, expiresAt, isPart: true });
+  const apply = (view, [what, form, text, path, expiresAt]) =>
+    applied(view, path, { what, form, text, path, expiresAt, isPart: true });
   const after = parts.reduce(apply, isWhole ? [] : view);
   return after.length === 0 && (isWhole || view.length > 0) ? [{ type: 'map', value: {} }] : after;
 }
 
-const BASED = { add: 'counter', reset: 'counter', setAdd: 'set', setRemove: 'set', setClear: 'set' };
+const BASED = {
+  add: 'counter',
+  reset: 'counter',
+  setAdd: 'set',
+  setRemove: 'set',
+  setClear: 'set',
+};
 const EDITS = {
   add: (sum, by) => number(BigInt(sum) + BigInt(by)),
   setAdd: (array, element) => (array.includes(element) ? array : [...array, encoded(element)]),
@@ -52,7 +64,13 @@ const EDITS = {
 };
 
 const CHANGES = {
-  put: (_, value, { form, text, expiresAt }) => [{ type: 'register', value: form === 'json' ? parseWithDigits(`[${text}]`) : [value], expiresAt }],
+  put: (_, value, { form, text, expiresAt }) => [
+    {
+      type: 'register',
+      value: form === 'json' ? parseWithDigits(`[${text}]`) : [value],
+      expiresAt,
+    },
+  ],
   delete: () => [],
   patch: patched,
   enable: (view) => changed(view, 'flag', true),
@@ -68,9 +86,13 @@ const CHANGES = {
 const changed = (view, type, value) => {
   const rest = view.filter((one) => one.type !== type);
   if (value === undefined || value.size === 0) return rest;
-  return rest.length < view.length ? view.map((one) => (one.type === type ? { ...one, value } : one)) : [...view, { type, value }];
+  return rest.length < view.length
+    ? view.map((one) => (one.type === type ? { ...one, value } : one))
+    : [...view, { type, value }];
 };
 
 // Returns the elements of a set except one. Bytes are compared by content.
 const others = (view, element) =>
-  [...(pick(view, [], 'set') ?? [])].filter((one) => typeof one !== typeof element || String(one) !== String(element));
+  [...(pick(view, [], 'set') ?? [])].filter(
+    (one) => typeof one !== typeof element || String(one) !== String(element),
+  );

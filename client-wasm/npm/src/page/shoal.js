@@ -34,7 +34,11 @@ const LOGOUT_MS = 30_000;
 // How long `close` waits for the next acknowledgement. That is enough to turn to another node.
 const CLOSE_MS = 15_000;
 // The code of the error that keeps collections from loading, by `status.auth` or `status.state`.
-const OBSTACLES = { 'needs-login': 'unauthenticated', 'other-user': 'other_user', offline: 'not_available_offline' };
+const OBSTACLES = {
+  'needs-login': 'unauthenticated',
+  'other-user': 'other_user',
+  offline: 'not_available_offline',
+};
 
 export class Shoal extends Observable {
   // Set when the store is open. Messages before that are dropped, because a new leading tab gets them all again.
@@ -45,7 +49,13 @@ export class Shoal extends Observable {
   #unposted = [];
   // By path: its `access`, and its objects by schema.
   #paths = new Map();
-  #mirror = new Mirror((collections) => this.#tabs?.say({ type: 'join', collections, writes: this.#isTold ? [] : [...this.#writes.keys()] }));
+  #mirror = new Mirror((collections) =>
+    this.#tabs?.say({
+      type: 'join',
+      collections,
+      writes: this.#isTold ? [] : [...this.#writes.keys()],
+    }),
+  );
   #keyspaces = new Map();
   #requests = new Map();
   #writes = new Map();
@@ -62,7 +72,20 @@ export class Shoal extends Observable {
   // Whether the leading tab has sent the collections that this tab asked for.
   #isTold = false;
   #store;
-  #status = { state: 'connecting', auth: 'unknown', user: null, storage: 'ok', node: null, region: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
+  #status = {
+    state: 'connecting',
+    auth: 'unknown',
+    user: null,
+    storage: 'ok',
+    node: null,
+    region: null,
+    transport: null,
+    pending: 0,
+    problem: null,
+    leads: false,
+    persisted: false,
+    degraded: null,
+  };
   // What is stored beside the replica: `cluster`, the `urls` by which pages have named it, `user` and `groups`.
   #saved = { cluster: { nodes: [] } };
   #name;
@@ -90,16 +113,30 @@ export class Shoal extends Observable {
   constructor(name, options, store) {
     super();
     this.#name = name;
-    const onWrite = (region) => this.#saved.cluster.nodes.some((node) => node.region !== region) && this.#own.written({ [region]: Date.now() });
+    const onWrite = (region) =>
+      this.#saved.cluster.nodes.some((node) => node.region !== region) &&
+      this.#own.written({ [region]: Date.now() });
     this.#options = { ...options, onWrite, onCluster: (cluster) => this.#save({ cluster }) };
     const check = () => {
       if (this.isOver) throw closed();
-      if (this.#status.state === 'offline' && !this.#needsToken()) throw new ShoalError('offline', this.#status.problem);
+      if (this.#status.state === 'offline' && !this.#needsToken())
+        throw new ShoalError('offline', this.#status.problem);
     };
     // Also for the optional entry points.
-    this.http = { urls: [], token: options.token, check, closed: this.#closed.signal, own: this.#own, onWrite };
+    this.http = {
+      urls: [],
+      token: options.token,
+      check,
+      closed: this.#closed.signal,
+      own: this.#own,
+      onWrite,
+    };
     this.http.routeOf = router(this.http, this.#saved, options.failover);
-    this.outbox = new Outbox(this, (text) => this.#write({ what: 'retry', text }), (entry) => this.#tabs?.say({ type: 'discard', entry }));
+    this.outbox = new Outbox(
+      this,
+      (text) => this.#write({ what: 'retry', text }),
+      (entry) => this.#tabs?.say({ type: 'discard', entry }),
+    );
     this.#groupRequests = new MemberGroups(fastTransportOf(this.http));
     this.#groups = groupsOf({
       shoal: this,
@@ -111,12 +148,18 @@ export class Shoal extends Observable {
     this.groups = this.#groups.groups;
     this.#save();
     this.#groups.mine.set(this.#saved.groups);
-    this.#started = this.#start((this.#opening = store)).catch(({ message }) => this.isOver || this.abandon({ storage: 'failing', problem: message }));
+    this.#started = this.#start((this.#opening = store)).catch(
+      ({ message }) => this.isOver || this.abandon({ storage: 'failing', problem: message }),
+    );
   }
 
   async #start(opening) {
     const store = (this.#store = await opening);
-    store.onlost = () => this.abandon({ storage: 'failing', problem: 'the browser has deleted the stored data: reload' });
+    store.onlost = () =>
+      this.abandon({
+        storage: 'failing',
+        problem: 'the browser has deleted the stored data: reload',
+      });
     await this.#checkNodes().catch((error) => {
       console.error(error);
       store.close();
@@ -141,7 +184,10 @@ export class Shoal extends Observable {
     if (this.isOver) return this.#tabs.close();
     if (store.isLasting) (this.stash = stashOf(this, this.#name)).repeat();
     this.#tell({ degraded: degraded(store) });
-    globalThis.navigator?.storage?.persisted?.().then((persisted) => this.#tell({ persisted }), () => {});
+    globalThis.navigator?.storage?.persisted?.().then(
+      (persisted) => this.#tell({ persisted }),
+      () => {},
+    );
     await this.#tabs.start();
   }
 
@@ -151,7 +197,8 @@ export class Shoal extends Observable {
     const { urls } = this.#options;
     const { urls: known = [], cluster } = this.#saved;
     if (this.#hasNewNodes() && !(await isSameCluster(urls, known, cluster.cluster))) return;
-    if (urls.some((url) => !known.includes(url))) this.#save({ urls: [...new Set([...known, ...urls])] });
+    if (urls.some((url) => !known.includes(url)))
+      this.#save({ urls: [...new Set([...known, ...urls])] });
     this.#saved.cluster.isStored = true;
   }
 
@@ -164,12 +211,22 @@ export class Shoal extends Observable {
   #save(values) {
     if (this.isOver) return;
     const place = `${this.#name}/saved`;
-    const { cluster, user = null } = Object.assign(this.#saved, JSON.parse(recall(place) ?? null), values);
+    const { cluster, user = null } = Object.assign(
+      this.#saved,
+      JSON.parse(recall(place) ?? null),
+      values,
+    );
     if (values && this.#store?.isLasting) remember(place, JSON.stringify(this.#saved));
     // The stored addresses may be those of a cluster that this page does not mean.
     if (this.#hasNewNodes()) this.#saved.cluster = { ...cluster, nodes: [] };
-    const urls = [...this.#options.urls, ...addresses(this.#saved.cluster)].map((url) => new URL(url).origin);
-    this.http.urls.splice(0, Infinity, ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]));
+    const urls = [...this.#options.urls, ...addresses(this.#saved.cluster)].map(
+      (url) => new URL(url).origin,
+    );
+    this.http.urls.splice(
+      0,
+      Infinity,
+      ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]),
+    );
     this.#tell({ user });
   }
 
@@ -180,7 +237,8 @@ export class Shoal extends Observable {
       const place = `${this.#name}/${part}`;
       Object.assign(record, JSON.parse(recall(place) ?? null), values);
       // If that fails, the stored record must not replace this newer one.
-      if (values && !this.isOver && this.#store?.isLasting) remember(place, JSON.stringify(record)) || remember(place);
+      if (values && !this.isOver && this.#store?.isLasting)
+        remember(place, JSON.stringify(record)) || remember(place);
       return record;
     };
   }
@@ -240,13 +298,20 @@ export class Shoal extends Observable {
     const rows = this.#mirror.collection(keyspace, name);
     rows.path = path;
     const reading = (key) => rows.get(key) ?? (rows.knows(key) ? NOTHING : undefined);
-    const hold = () => this.#tabs.say({ type: 'hold', keyspace, name, range: rows.isKept && rows.range });
+    const hold = () =>
+      this.#tabs.say({ type: 'hold', keyspace, name, range: rows.isKept && rows.range });
     const until = async (isSo, signal) => {
       await rows.until(() => isSo() || this.#failure, signal);
       if (!isSo() && this.#failure) throw this.#failure;
     };
     return {
-      path, name, rows, reading, hold, until, asksNodes,
+      path,
+      name,
+      rows,
+      reading,
+      hold,
+      until,
+      asksNodes,
       client: this,
       atLevel: (level) => this.#access(path, level),
       ask: this.#ask(keyspace, name, levelName),
@@ -262,9 +327,13 @@ export class Shoal extends Observable {
         await until(() => rows.isTold, signal);
         if (rows.knows(key) && !asksNodes) return reading(key);
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
-        const get = async (level) => new Reading(await this.#request('fetch', [keyspace, name, key, levelNumber(level)], signal));
+        const get = async (level) =>
+          new Reading(
+            await this.#request('fetch', [keyspace, name, key, levelNumber(level)], signal),
+          );
         const near = await get(levelName);
-        const fetched = (await readAgain(this.#own, keyspace, this.#status.region, () => get('each'))) ?? near;
+        const fetched =
+          (await readAgain(this.#own, keyspace, this.#status.region, () => get('each'))) ?? near;
         rows.fetched.set(key, fetched);
         rows.digits.delete(key);
         return fetched;
@@ -273,13 +342,27 @@ export class Shoal extends Observable {
       // not replace.
       write: (change, check) => {
         const { context } = reading(change.key) ?? rows.fetched.get(change.key) ?? {};
-        const write = { keyspace, collection: name, path: [], context, level, conflict: this.#keyspaces.get(keyspace)?.conflict, ...change };
+        const write = {
+          keyspace,
+          collection: name,
+          path: [],
+          context,
+          level,
+          conflict: this.#keyspaces.get(keyspace)?.conflict,
+          ...change,
+        };
         const kept = (text, path) => {
-          const read = [reading(write.key), rows.fetched.get(write.key)].map((one) => exactAt(one?.view, path));
-          return withDigits(text, [read, !rows.knows(write.key) && memberAt(rows.digits.get(write.key), path)]);
+          const read = [reading(write.key), rows.fetched.get(write.key)].map((one) =>
+            exactAt(one?.view, path),
+          );
+          return withDigits(text, [
+            read,
+            !rows.knows(write.key) && memberAt(rows.digits.get(write.key), path),
+          ]);
         };
         if (write.form === 'json') write.text = kept(write.text, write.path);
-        if (write.what === 'patch') for (const part of write.text) if (part[1] === 'json') part[2] = kept(part[2], part[3]);
+        if (write.what === 'patch')
+          for (const part of write.text) if (part[1] === 'json') part[2] = kept(part[2], part[3]);
         check?.(write);
         return this.#write(write);
       },
@@ -297,7 +380,8 @@ export class Shoal extends Observable {
       await this.#request('present', [await this.#options.token()]);
     } catch (error) {
       // The user has left, so the connection must not go on with the old token.
-      if (['unauthenticated', 'other_user'].includes(error.code) && !this.#needsToken()) await this.#request('present', []).catch(() => {});
+      if (['unauthenticated', 'other_user'].includes(error.code) && !this.#needsToken())
+        await this.#request('present', []).catch(() => {});
       throw error;
     }
   }
@@ -305,9 +389,13 @@ export class Shoal extends Observable {
   // Resolves when no write waits for a node, and the user is known.
   async synced({ signal } = {}) {
     for (const flush of this.flushers) flush();
-    await this.until(() => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online', signal);
+    await this.until(
+      () => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online',
+      signal,
+    );
     this.#save();
-    if (this.#options.hasUser && !('user' in this.#saved)) this.#save({ user: (await this.#groupRequests.me({ signal })).user });
+    if (this.#options.hasUser && !('user' in this.#saved))
+      this.#save({ user: (await this.#groupRequests.me({ signal })).user });
   }
 
   // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.
@@ -315,13 +403,19 @@ export class Shoal extends Observable {
     for (const flush of this.flushers) flush();
     await this.#started;
     if (!this.#tabs) throw closed();
-    const waiting = force ? 0 : (await this.#waiting()) + this.volatileFiles + (recall(`${this.#name}/files`) | 0);
+    const waiting = force
+      ? 0
+      : (await this.#waiting()) + this.volatileFiles + (recall(`${this.#name}/files`) | 0);
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.#stop();
     this.#unsave();
     this.stash?.clear();
-    await within(LOGOUT_MS, 'another tab does not respond, so the data is not deleted yet', () => wiped);
+    await within(
+      LOGOUT_MS,
+      'another tab does not respond, so the data is not deleted yet',
+      () => wiped,
+    );
   }
 
   // Returns the number of writes that would be lost: from the leading tab, or from the store if no tab leads.
@@ -342,7 +436,8 @@ export class Shoal extends Observable {
     this.#unnoticedCount = Math.min(this.#unnoticedCount, this.outbox.rejected.length);
     try {
       if (writes.size > 0 && !this.#store) await this.#opening;
-      for (let count; (count = writes.size) > 0 && !this.#store.isLasting; ) await within(CLOSE_MS, '', () => this.until(() => writes.size < count));
+      for (let count; (count = writes.size) > 0 && !this.#store.isLasting;)
+        await within(CLOSE_MS, '', () => this.until(() => writes.size < count));
     } catch {
       // The remaining writes are counted below.
     }
@@ -350,7 +445,11 @@ export class Shoal extends Observable {
     const problem = this.#status.problem ?? 'see `outbox.rejected`';
     this.#stop();
     if (this.#unposted.length > 0) await this.#started;
-    const lost = this.volatileFiles + (this.#tabs && this.#store.isLasting ? await this.#tabs.close() : writes.size + this.#unnoticedCount);
+    const lost =
+      this.volatileFiles +
+      (this.#tabs && this.#store.isLasting
+        ? await this.#tabs.close()
+        : writes.size + this.#unnoticedCount);
     if (lost > 0) throw new ShoalError('pending', `${lost} writes may be lost: ${problem}`);
   }
 
@@ -382,7 +481,10 @@ export class Shoal extends Observable {
 
   // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
   #ask = (keyspace, collection, level) => async (query, signal) => {
-    const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have these keys');
+    const offline = new ShoalError(
+      'not_available_offline',
+      'no node responds; this browser does not have these keys',
+    );
     try {
       this.http.check();
       if (this.#options.query) return await this.#options.query(keyspace, collection, query);
@@ -390,7 +492,15 @@ export class Shoal extends Observable {
       const transport = fastTransportOf(this.http);
       // The guard reads again if the region of the response may lack this browser's writes.
       const { guard } = pageWrites(this.http);
-      const request = { method: 'POST', path, parameters: { level }, body: stringify(query), keyspaces: [keyspace], guard, read: (page) => page };
+      const request = {
+        method: 'POST',
+        path,
+        parameters: { level },
+        body: stringify(query),
+        keyspaces: [keyspace],
+        guard,
+        read: (page) => page,
+      };
       return await transport.request(request, transport.begin({ signal }));
     } catch (error) {
       throw error?.code === 'offline' ? offline : error;
@@ -409,7 +519,8 @@ export class Shoal extends Observable {
       fail({ code: 'not_taken', message: 'the outbox is full' });
     } else {
       this.#show(write, written);
-      if (!this.#tabs?.leads || write.replaces || !this.#keyspaces.has(write.keyspace)) this.#untaken.add(write.id);
+      if (!this.#tabs?.leads || write.replaces || !this.#keyspaces.has(write.keyspace))
+        this.#untaken.add(write.id);
       this.#tabs ? this.#tabs.write(write) : this.#unposted.push(write);
       this.#tell();
       notifyNow();
@@ -420,7 +531,10 @@ export class Shoal extends Observable {
   // Shows a write until the engine has stored or refused it.
   #show(write, written, isLater) {
     this.#writes.set(write.id, written);
-    if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write, isLater);
+    if (write.key)
+      written.hide = this.#mirror
+        .collection(write.keyspace, write.collection)
+        .write(write, isLater);
   }
 
   #showOutbox([rejected, records, isFull], isAll) {
@@ -451,7 +565,10 @@ export class Shoal extends Observable {
       const requestId = ++this.#numbers;
       const message = { type: 'request', requestId, what, about };
       this.#requests.set(requestId, { message, resolve, reject });
-      signal?.addEventListener('abort', () => (this.#requests.delete(requestId), reject(signal.reason)));
+      signal?.addEventListener(
+        'abort',
+        () => (this.#requests.delete(requestId), reject(signal.reason)),
+      );
       this.#tabs?.say(message);
     });
 
@@ -462,7 +579,12 @@ export class Shoal extends Observable {
 
   #tell(status) {
     const before = this.#status;
-    const now = { ...before, leads: this.#tabs?.leads ?? false, ...status, pending: this.#pendingCount() };
+    const now = {
+      ...before,
+      leads: this.#tabs?.leads ?? false,
+      ...status,
+      pending: this.#pendingCount(),
+    };
     this.#noteObstacle(now);
     if (Object.keys(now).every((name) => now[name] === before[name])) return;
     this.#status = now;
@@ -474,11 +596,16 @@ export class Shoal extends Observable {
 
   // Tells the collections, and the calls that wait for them, why they cannot load.
   #noteObstacle({ state, auth, problem, leads }) {
-    const obstacle = this.#failure ?? (state === 'closed' ? state : ((leads || this.#hasOffered) && OBSTACLES[auth]) || OBSTACLES[state]);
+    const obstacle =
+      this.#failure ??
+      (state === 'closed'
+        ? state
+        : ((leads || this.#hasOffered) && OBSTACLES[auth]) || OBSTACLES[state]);
     if (obstacle === this.#obstacle) return;
     this.#obstacle = obstacle;
     this.#mirror.failure = this.#failure;
-    this.#mirror.problem = this.#failure ?? (obstacle && new ShoalError(obstacle, problem ?? state));
+    this.#mirror.problem =
+      this.#failure ?? (obstacle && new ShoalError(obstacle, problem ?? state));
     for (const [{ rows }] of this.#paths.values()) rows.changed();
     this.changed();
   }
@@ -522,7 +649,9 @@ export class Shoal extends Observable {
     } else if (type === 'responded') {
       this.#responded(message);
     } else if (type === 'refused') {
-      this.#mirror.known(message.keyspace, message.name)?.refuse(new ShoalError(message.code, message.text));
+      this.#mirror
+        .known(message.keyspace, message.name)
+        ?.refuse(new ShoalError(message.code, message.text));
     } else if (type === 'resolved') {
       if (outcome === 'failed' && this.#writes.get(id)?.isUnwatched) this.#unnoticedCount++;
       this.#writes.get(id)?.become(outcome, message);
@@ -537,10 +666,14 @@ export class Shoal extends Observable {
   #offerToken() {
     if (!this.#needsToken() || performance.now() - this.#offeredAt < OFFER_MS) return;
     this.#offeredAt = performance.now();
-    this.#options.token().then((token) => token && this.#request('present', [token])).catch(() => {}).then(() => {
-      this.#hasOffered = this.#needsToken();
-      this.#tell();
-    });
+    this.#options
+      .token()
+      .then((token) => token && this.#request('present', [token]))
+      .catch(() => {})
+      .then(() => {
+        this.#hasOffered = this.#needsToken();
+        this.#tell();
+      });
   }
 
   // Tells a new leading tab of the requests in flight, and of what the last one may not have stored.
@@ -558,13 +691,20 @@ export class Shoal extends Observable {
     const ids = (this.#doubted = [...this.#writes.keys()]);
     await this.#tabs.posted();
     await this.#request('settle');
-    const missed = { type: 'resolved', outcome: 'failed', code: 'unknown', message: 'this tab has missed the outcome: see `outbox.rejected`' };
+    const missed = {
+      type: 'resolved',
+      outcome: 'failed',
+      code: 'unknown',
+      message: 'this tab has missed the outcome: see `outbox.rejected`',
+    };
     if (ids === this.#doubted) for (const id of ids) this.#heard({ ...missed, id });
   }
 
   #refuseLeader(protocol) {
     const code = protocol > TAB_PROTOCOL ? 'store_newer' : 'store_older';
-    this.#fail(new ShoalError(code, 'another version of this page is open: close its tabs and reload'));
+    this.#fail(
+      new ShoalError(code, 'another version of this page is open: close its tabs and reload'),
+    );
   }
 
   #fail(error) {
@@ -582,16 +722,23 @@ export class Shoal extends Observable {
     const isInVain = () => this.#status.state === 'offline';
     if (code === 'offline' && !isInVain()) {
       const isSure = this.until(() => this.#status.state === 'online' || isInVain());
-      return void isSure.then(() => this.#requests.has(requestId) && this.#tabs.say(inFlight.message), () => {});
+      return void isSure.then(
+        () => this.#requests.has(requestId) && this.#tabs.say(inFlight.message),
+        () => {},
+      );
     }
     this.#requests.delete(requestId);
     // The keyspace was dropped. Look its name up again, because there may be a new one.
     if (code === 'keyspace_gone') {
       const { what, about } = inFlight.message;
-      return void this.#request('lookUp', [about[0]]).then(() => this.#request(what, about)).then(inFlight.resolve, inFlight.reject);
+      return void this.#request('lookUp', [about[0]])
+        .then(() => this.#request(what, about))
+        .then(inFlight.resolve, inFlight.reject);
     }
     const isUnfetched = code === 'offline' && inFlight.message.what !== 'present';
-    code ? inFlight.reject(new ShoalError(isUnfetched ? 'not_available_offline' : code, text)) : inFlight.resolve(text);
+    code
+      ? inFlight.reject(new ShoalError(isUnfetched ? 'not_available_offline' : code, text))
+      : inFlight.resolve(text);
   }
 
   #know(keyspaces = []) {
@@ -616,7 +763,10 @@ async function load(store) {
 
 function degraded(store) {
   if (store.isLasting) return null;
-  const why = globalThis.isSecureContext === false ? 'open the page by https or as localhost' : 'this browser or window has no storage';
+  const why =
+    globalThis.isSecureContext === false
+      ? 'open the page by https or as localhost'
+      : 'this browser or window has no storage';
   return `nothing is kept when the page closes: ${why}`;
 }
 
@@ -629,7 +779,9 @@ class Write {
   #isIgnored = false;
   // Whether no promise of the caller would show a failure.
   isUnwatched;
-  promise = Object.defineProperty(this.#durable.promise, 'acked', { get: () => ((this.isUnwatched = false), this.ignore(), this.#acked.promise) });
+  promise = Object.defineProperty(this.#durable.promise, 'acked', {
+    get: () => ((this.isUnwatched = false), this.ignore(), this.#acked.promise),
+  });
   // Stops showing the write before the leading tab has reported it.
   hide = () => {};
   // Whether the leading tab has listed the write among the parked ones.

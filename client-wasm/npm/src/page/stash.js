@@ -14,7 +14,11 @@ export function stashOf(shoal, name) {
       return [];
     }
   };
-  const removeAfter = (write, place) => write.then(() => remember(place), () => {});
+  const removeAfter = (write, place) =>
+    write.then(
+      () => remember(place),
+      () => {},
+    );
 
   return {
     // Keeps a put until `write` is durable.
@@ -26,7 +30,8 @@ export function stashOf(shoal, name) {
       for (const place of places()) {
         const [path, key] = JSON.parse(place.slice(prefix.length));
         const bytes = Uint8Array.from(recall(place) ?? '', (character) => character.charCodeAt(0));
-        if (bytes.length > 0) removeAfter(shoal.collection(path, { keep: false }).register(key).put(bytes), place);
+        if (bytes.length > 0)
+          removeAfter(shoal.collection(path, { keep: false }).register(key).put(bytes), place);
       }
     },
     clear: () => places().forEach((place) => remember(place)),

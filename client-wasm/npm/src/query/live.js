@@ -38,11 +38,16 @@ export async function select(name, rows, query, shape) {
 
 export async function totalsOf(name, rows, query) {
   const totals = new Totals(query);
-  await inSlices(rows, rows.scan(query, (key, glance) => {
-    // Which of several types a row shows depends on all its fields, so a glance serves only a count.
-    const reading = query.match(name, key, glance) && (query.aggregates[0] ? rows.peek(key) : glance);
-    if (reading?.view.length) totals.add(query.aggregates[0] ? operandsOfRow(query, reading) : []);
-  }));
+  await inSlices(
+    rows,
+    rows.scan(query, (key, glance) => {
+      // Which of several types a row shows depends on all its fields, so a glance serves only a count.
+      const reading =
+        query.match(name, key, glance) && (query.aggregates[0] ? rows.peek(key) : glance);
+      if (reading?.view.length)
+        totals.add(query.aggregates[0] ? operandsOfRow(query, reading) : []);
+    }),
+  );
   return totals;
 }
 
@@ -55,7 +60,11 @@ export function liveTotals(name, rows, query) {
   return new Derived(live, () => {
     if (matches === live.value) return result;
     matches = live.value;
-    return (result = { ...matches.reduce((totals, one) => totals.add(one), new Totals(query)).result, complete: matches.complete, beyondRange: matches.beyondRange });
+    return (result = {
+      ...matches.reduce((totals, one) => totals.add(one), new Totals(query)).result,
+      complete: matches.complete,
+      beyondRange: matches.beyondRange,
+    });
   });
 }
 
@@ -111,7 +120,12 @@ export class Live extends Observable {
       for (const key of keys ?? [...this.#byKey.keys()]) this.#update(key);
       if (!keys) this.#startScan();
     }
-    while (this.#isOutdated || this.#value.complete !== this.#isComplete() || this.#value.beyondRange !== this.#isBeyond()) this.#show();
+    while (
+      this.#isOutdated ||
+      this.#value.complete !== this.#isComplete() ||
+      this.#value.beyondRange !== this.#isBeyond()
+    )
+      this.#show();
     return this.#value;
   }
 
@@ -167,7 +181,8 @@ export class Live extends Observable {
   }
 
   *#steps(scan) {
-    const visit = (key, glance) => scan.changed.has(key) || this.#byKey.has(key) || this.#offer(key, glance);
+    const visit = (key, glance) =>
+      scan.changed.has(key) || this.#byKey.has(key) || this.#offer(key, glance);
     for (const step of this.#rows.scan(this.#query, visit, () => this.#bound)) {
       yield step;
       if (this.#scan !== scan) return;
@@ -195,13 +210,23 @@ export class Live extends Observable {
     }
 
     // Keep the same array as long as it has the same rows, so that React does not render again.
-    const cursor = shown.length > this.#limit ? (shown.pop(), this.#query.cursor(shown.at(-1))) : undefined;
+    const cursor =
+      shown.length > this.#limit ? (shown.pop(), this.#query.cursor(shown.at(-1))) : undefined;
     const before = this.#value;
     const complete = this.#isComplete();
     const beyondRange = this.#isBeyond();
     const rows = shown.map(({ row }) => row);
-    const isSame = cursor === before.cursor && complete === before.complete && beyondRange === before.beyondRange &&
-      rows.length === before.length && rows.every((row, at) => row === before[at]);
-    if (!isSame) this.#value = Object.defineProperties(rows, { cursor: { value: cursor }, complete: { value: complete }, beyondRange: { value: beyondRange } });
+    const isSame =
+      cursor === before.cursor &&
+      complete === before.complete &&
+      beyondRange === before.beyondRange &&
+      rows.length === before.length &&
+      rows.every((row, at) => row === before[at]);
+    if (!isSame)
+      this.#value = Object.defineProperties(rows, {
+        cursor: { value: cursor },
+        complete: { value: complete },
+        beyondRange: { value: beyondRange },
+      });
   }
 }

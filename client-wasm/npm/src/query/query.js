@@ -18,18 +18,52 @@ const isScalar = (value) => termOf(value) && (typeof value !== 'number' || Numbe
 // What a member or an operand must be, and the remedy if it is not.
 const TEXT = [isText, 'use a string'];
 const BOOLEAN = [(value) => typeof value === 'boolean', 'use true or false'];
-const SCALAR = [isScalar, 'use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}'];
-const CHOICES = [(value) => Array.isArray(value) && value.every(isScalar), 'use an array of strings, numbers, booleans or null'];
-const PATHS = [(value) => listOf(value).length > 0 && listOf(value).every(isText), 'name one or more fields, as in ["price", "customer.city"]'];
+const SCALAR = [
+  isScalar,
+  'use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}',
+];
+const CHOICES = [
+  (value) => Array.isArray(value) && value.every(isScalar),
+  'use an array of strings, numbers, booleans or null',
+];
+const PATHS = [
+  (value) => listOf(value).length > 0 && listOf(value).every(isText),
+  'name one or more fields, as in ["price", "customer.city"]',
+];
 const MEMBERS = {
   __proto__: null,
   where: [isObject, 'use an object, such as {"done": false, "due": {"lt": 20}}'],
   order: [isText, 'name one field, as in "due"; `reverse` descends'],
   limit: [(value) => Number.isInteger(value) && value > 0, 'use a whole number from 1'],
-  reverse: BOOLEAN, cursor: TEXT, from: TEXT, to: TEXT, prefix: TEXT, select: PATHS, sum: PATHS, min: PATHS, max: PATHS,
+  reverse: BOOLEAN,
+  cursor: TEXT,
+  from: TEXT,
+  to: TEXT,
+  prefix: TEXT,
+  select: PATHS,
+  sum: PATHS,
+  min: PATHS,
+  max: PATHS,
 };
-const OPERANDS = { __proto__: null, eq: SCALAR, ne: SCALAR, lt: SCALAR, le: SCALAR, gt: SCALAR, ge: SCALAR, prefix: TEXT, in: CHOICES, exists: BOOLEAN };
-const RANGES = { lt: (a, b) => a < b, le: (a, b) => a <= b, gt: (a, b) => a > b, ge: (a, b) => a >= b, prefix: (a, b) => a.startsWith(b) };
+const OPERANDS = {
+  __proto__: null,
+  eq: SCALAR,
+  ne: SCALAR,
+  lt: SCALAR,
+  le: SCALAR,
+  gt: SCALAR,
+  ge: SCALAR,
+  prefix: TEXT,
+  in: CHOICES,
+  exists: BOOLEAN,
+};
+const RANGES = {
+  lt: (a, b) => a < b,
+  le: (a, b) => a <= b,
+  gt: (a, b) => a > b,
+  ge: (a, b) => a >= b,
+  prefix: (a, b) => a.startsWith(b),
+};
 
 export class Query {
   // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of `ne` and `exists`.
@@ -45,9 +79,17 @@ export class Query {
 
   // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its `collection`.
   constructor(query = {}, collection) {
-    check(isObject(query), 'query', 'use an object, such as {"where": {"done": false}, "limit": 20}');
+    check(
+      isObject(query),
+      'query',
+      'use an object, such as {"where": {"done": false}, "limit": 20}',
+    );
     for (const [name, value] of Object.entries(query)) {
-      check(MEMBERS[name], name, 'unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, select, sum, min and max');
+      check(
+        MEMBERS[name],
+        name,
+        'unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, select, sum, min and max',
+      );
       check(value == null || MEMBERS[name][0](value), name, MEMBERS[name][1]);
     }
 
@@ -56,24 +98,41 @@ export class Query {
     this.range = rangeOf(query);
     this.#fields = this.#conjunction(where ?? {}, 'where');
     const ranged = [...this.#fields.values()].filter(({ isRanged }) => isRanged);
-    this.#order = order != null ? order !== KEY && fieldOf(this.#fields, order, 'order') : ranged.length === 1 && ranged[0];
+    this.#order =
+      order != null
+        ? order !== KEY && fieldOf(this.#fields, order, 'order')
+        : ranged.length === 1 && ranged[0];
     this.reverse = reverse;
     // No text has the byte 255.
     this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
     this.#after = cursor && positionOf(cursor, this.#order ? 4 : 2);
     this.#mark = (this.#after ? this.#after[3]?.[0] === '.' : reverse) ? '.' : '';
-    const fits = this.#after && (this.#order ? this.#after[3] === this.#mark + this.#order.text : !collection || this.#after[0] === utf8(collection));
-    if (cursor != null && !fits) throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
+    const fits =
+      this.#after &&
+      (this.#order
+        ? this.#after[3] === this.#mark + this.#order.text
+        : !collection || this.#after[0] === utf8(collection));
+    if (cursor != null && !fits)
+      throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
     this.limit = limit;
     // The top-level fields that `match` reads.
-    this.fields = [this.#fields, ...this.#branches].flatMap((fields) => [...fields.values()]).map(({ path }) => utf8(path[0])).sort();
+    this.fields = [this.#fields, ...this.#branches]
+      .flatMap((fields) => [...fields.values()])
+      .map(({ path }) => utf8(path[0]))
+      .sort();
 
     this.select = listOf(query.select).map((text) => namesOf(text, 'select'));
     check(this.select.length <= 32, 'select', 'too many fields; name at most 32');
-    this.aggregates = ['sum', 'min', 'max'].flatMap((name) => listOf(query[name]).map((text) => ({ name, text, path: namesOf(text, name) })));
+    this.aggregates = ['sum', 'min', 'max'].flatMap((name) =>
+      listOf(query[name]).map((text) => ({ name, text, path: namesOf(text, name) })),
+    );
     for (const [at, { name, text }] of this.aggregates.entries()) {
       check(at < 8, name, 'too many aggregates; ask for at most 8 in one query');
-      check(text !== KEY, name, 'the key is not a field; for the first or last key, use `limit` and `reverse`');
+      check(
+        text !== KEY,
+        name,
+        'the key is not a field; for the first or last key, use `limit` and `reverse`',
+      );
       check(!query.select, name, 'aggregates return no rows; remove `select`');
     }
   }
@@ -89,7 +148,8 @@ export class Query {
     const position = [utf8(collection), bytes];
     const holds = (fields) => this.#holds(fields, key, reading.view, position);
     if (!holds(this.#fields) || (this.#branches.length > 0 && !this.#branches.some(holds))) return;
-    if (!this.#after || compare(position, this.#after) >= 0 === !this.reverse) return { position, key };
+    if (!this.#after || compare(position, this.#after) >= 0 === !this.reverse)
+      return { position, key };
   }
 
   // Returns whether a row meets all conditions on `fields`. The order field among them completes `position`.
@@ -103,7 +163,11 @@ export class Query {
         const term = termOf(value);
         if (!term) continue;
         if (term === ne) return;
-        if (comparisons.every((admits) => admits(term)) && (!first || (this.#mark ? term > first : term < first))) first = term;
+        if (
+          comparisons.every((admits) => admits(term)) &&
+          (!first || (this.#mark ? term > first : term < first))
+        )
+          first = term;
       }
       if (!first && (comparisons.length > 0 || field === this.#order)) return;
       if (field === this.#order) position.push(sortKey(first), this.#mark + field.text);
@@ -121,7 +185,14 @@ export class Query {
     const [from, to, prefix] = this.#keys;
     const ends = this.#order ? [] : [this.#after?.[1], bound?.position[1]];
     const [least, greatest] = this.reverse ? ends.reverse() : ends;
-    return !(high <= from || high <= prefix || high <= least || low >= to || low > `${prefix}\xff` || low > greatest);
+    return !(
+      high <= from ||
+      high <= prefix ||
+      high <= least ||
+      low >= to ||
+      low > `${prefix}\xff` ||
+      low > greatest
+    );
   }
 
   // Returns the fields of `where`, or of one of its branches.
@@ -132,15 +203,29 @@ export class Query {
     for (const [path, tests] of Object.entries(where)) {
       const at = `${place}.${path}`;
       if (path === 'or' && Array.isArray(tests)) {
-        check(!isBranch, at, 'a query has one `or`; use `in`, or list each combination as a branch');
+        check(
+          !isBranch,
+          at,
+          'a query has one `or`; use `in`, or list each combination as a branch',
+        );
         check(tests.length, at, 'no branch; list some, as in [{"done": true}, {"due": 5}]');
-        this.#branches = [...tests].map((branch, index) => this.#conjunction(branch, `${at}.${index}`, true));
+        this.#branches = [...tests].map((branch, index) =>
+          this.#conjunction(branch, `${at}.${index}`, true),
+        );
         const sizes = this.#branchSizes;
-        check(sizes.length <= 32 && sizes.reduce((sum, size) => sum + size) <= 100, at, 'use at most 32 conditions and 100 values in all branches');
+        check(
+          sizes.length <= 32 && sizes.reduce((sum, size) => sum + size) <= 100,
+          at,
+          'use at most 32 conditions and 100 values in all branches',
+        );
       } else count += this.#add(fieldOf(fields, path, at), tests, at, isBranch);
     }
     check(!isBranch || count, place, 'the branch matches every row; give it a condition');
-    check(!isBranch || !fields.has(KEY), place, 'a branch cannot test the key; put that condition beside `or`');
+    check(
+      !isBranch || !fields.has(KEY),
+      place,
+      'a branch cannot test the key; put that condition beside `or`',
+    );
     check(count <= 16, place, 'too many conditions; use at most 16');
     return fields;
   }
@@ -153,44 +238,74 @@ export class Query {
 
     for (const [name, operand] of tests) {
       const at = `${place}.${name}`;
-      check(OPERANDS[name], at, `unknown operator; use ${OPERATORS}, or name a nested field as in \`customer.city\``);
+      check(
+        OPERANDS[name],
+        at,
+        `unknown operator; use ${OPERATORS}, or name a nested field as in \`customer.city\``,
+      );
       check(OPERANDS[name][0](operand), at, OPERANDS[name][1]);
       const terms = new Set([operand].flat().map(termOf));
       if (isBranch) this.#branchSizes.push(terms.size);
       else check(terms.size <= 100, at, 'too many values; ask for at most 100 in one query');
-      for (const { length } of terms) check(length <= 4097, at, `the text has ${length - 1} bytes; use \`prefix\` with at most 4096`);
+      for (const { length } of terms)
+        check(
+          length <= 4097,
+          at,
+          `the text has ${length - 1} bytes; use \`prefix\` with at most 4096`,
+        );
 
       const [bound] = terms;
       const range = RANGES[name];
       if (name === 'exists') field.exists = operand;
       else if (name === 'ne') field.ne = bound;
-      else field.comparisons.push((term) => (range ? term[0] === bound[0] && range(term, bound) : terms.has(term)));
+      else
+        field.comparisons.push((term) =>
+          range ? term[0] === bound[0] && range(term, bound) : terms.has(term),
+        );
       field.isRanged ||= range && field.text !== KEY;
 
-      const keys = field.text === KEY && name !== 'ne' && [operand].flat().filter(isText).map(utf8).sort();
+      const keys =
+        field.text === KEY && name !== 'ne' && [operand].flat().filter(isText).map(utf8).sort();
       if (!keys.length) continue;
       const end = name[0] === 'g' ? '\xff' : keys.at(-1) + (name === 'lt' ? '' : '\0');
-      this.range = overlap(this.range, name === 'prefix' ? rangeOf({ prefix: operand }) : [name[0] === 'l' ? '' : keys[0], end]);
+      this.range = overlap(
+        this.range,
+        name === 'prefix' ? rangeOf({ prefix: operand }) : [name[0] === 'l' ? '' : keys[0], end],
+      );
     }
     return tests.length;
   }
 }
 
 function fieldOf(fields, text, place) {
-  if (!fields.has(text)) fields.set(text, { text: utf8(text), path: namesOf(text, place), comparisons: [] });
+  if (!fields.has(text))
+    fields.set(text, { text: utf8(text), path: namesOf(text, place), comparisons: [] });
   return fields.get(text);
 }
 
 function namesOf(text, place) {
   check(utf8(text).length <= 256, place, 'the path is too long; use at most 256 bytes');
-  check(/^([^\\]|\\[.,\\])*$/.test(text), place, 'unknown escape; write `\\\\` for a backslash and `\\.` for a dot');
-  check(/^([^\\,]|\\.)*$/.test(text), place, 'name one field; write a comma within a name as `\\,`');
+  check(
+    /^([^\\]|\\[.,\\])*$/.test(text),
+    place,
+    'unknown escape; write `\\\\` for a backslash and `\\.` for a dot',
+  );
+  check(
+    /^([^\\,]|\\.)*$/.test(text),
+    place,
+    'name one field; write a comma within a name as `\\,`',
+  );
   const names = text.match(/([^.\\]|\\.)+/g);
-  check(names?.join('.') === text, place, 'a field has no name; write a path as `customer.city`, and a dot within a name as `\\.`');
+  check(
+    names?.join('.') === text,
+    place,
+    'a field has no name; write a path as `customer.city`, and a dot within a name as `\\.`',
+  );
   check(names.length <= 16, place, 'the path is too deep; use at most 16 fields');
   return names.map((name) => name.replace(/\\(.)/g, '$1'));
 }
 
 export function check(isValid, place, reason) {
-  if (!isValid) throw new ShoalError('bad_query', `bad query at \`${place}\`: ${reason}`, { place });
+  if (!isValid)
+    throw new ShoalError('bad_query', `bad query at \`${place}\`: ${reason}`, { place });
 }

@@ -19,15 +19,26 @@ export function rangeOf({ from, to, prefix }) {
   // A prefix ends where its last character is the next one. The greatest character has none.
   const [, head, last] = /^(.*)([^\u{10ffff}])/su.exec((prefix ??= '')) ?? [];
   const between = (from, to) => [utf8(from ?? ''), to == null ? '\xff' : utf8(to)];
-  return overlap(between(from, to), between(prefix, last && head + String.fromCodePoint(last.codePointAt(0) + 1)));
+  return overlap(
+    between(from, to),
+    between(prefix, last && head + String.fromCodePoint(last.codePointAt(0) + 1)),
+  );
 }
 
 // Returns the range that a page names as `keep`.
 export function keptRange(keep) {
-  const isValid = keep === true || (isObject(keep) && Object.entries(keep).every(([name, value]) => /^(from|to|prefix)$/.test(name) && isText(value ?? '')));
+  const isValid =
+    keep === true ||
+    (isObject(keep) &&
+      Object.entries(keep).every(
+        ([name, value]) => /^(from|to|prefix)$/.test(name) && isText(value ?? ''),
+      ));
   const range = isValid && rangeOf(keep);
   if (range[0] < range[1] && range.every(({ length }) => length <= KEY_BYTES_MAX)) return range;
-  throw new ShoalError('bad_request', '`keep` must be true, or a range of keys that is not empty: from, to, prefix');
+  throw new ShoalError(
+    'bad_request',
+    '`keep` must be true, or a range of keys that is not empty: from, to, prefix',
+  );
 }
 
 // Returns a range as pages see it.

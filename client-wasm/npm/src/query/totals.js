@@ -18,12 +18,17 @@ export function operandsOfRow({ aggregates }, { view }) {
   return aggregates.map(({ name, path }) => operandsOf(name, path.reduce(members, [shown]).flat()));
 }
 
-export const operandsOfPage = ({ aggregates }, page) => aggregates.map(({ name, text }) => operandsOf(name, [(exactValues.get(page) ?? page)[name][text]]));
+export const operandsOfPage = ({ aggregates }, page) =>
+  aggregates.map(({ name, text }) =>
+    operandsOf(name, [(exactValues.get(page) ?? page)[name][text]]),
+  );
 
 function operandsOf(name, values) {
   if (name === 'sum') return values.filter(isNumber).map(scaled);
   const terms = values.map((value) => [value !== null && termOf(value), value]);
-  return terms.filter(([term]) => term).map((one) => (one[0].length > 1 + TERM_BYTES_MAX ? undefined : one));
+  return terms
+    .filter(([term]) => term)
+    .map((one) => (one[0].length > 1 + TERM_BYTES_MAX ? undefined : one));
 }
 
 export class Totals {
@@ -39,7 +44,9 @@ export class Totals {
   // Adds the operands of `count` rows.
   add(operands, count = 1) {
     this.#count += count;
-    this.#totals = this.#aggregates.map(({ name }, at) => operands[at].reduce((total, one) => merged(name, total, one), this.#totals[at]));
+    this.#totals = this.#aggregates.map(({ name }, at) =>
+      operands[at].reduce((total, one) => merged(name, total, one), this.#totals[at]),
+    );
     return this;
   }
 
@@ -48,9 +55,13 @@ export class Totals {
     const result = { count: this.#count, sum: {}, min: {}, max: {} };
     for (const [at, { name, text }] of this.#aggregates.entries()) {
       const total = this.#totals[at];
-      const value = name === 'sum' ? unscaled(total) : total && ((isNumber(total[1]) && unscaled(scaled(total[1]))) || total[1]);
+      const value =
+        name === 'sum'
+          ? unscaled(total)
+          : total && ((isNumber(total[1]) && unscaled(scaled(total[1]))) || total[1]);
       const limit = name === 'sum' ? 'sum_digits' : 'min_max_bytes';
-      if (value === undefined) result.error ??= new ShoalError('limit', `limit \`${limit}\` exceeded by \`${text}\``);
+      if (value === undefined)
+        result.error ??= new ShoalError('limit', `limit \`${limit}\` exceeded by \`${text}\``);
       else result[name] = { ...result[name], [text]: parse(stringify(value)) };
     }
     return result;

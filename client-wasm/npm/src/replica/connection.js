@@ -57,7 +57,10 @@ export class Connection {
   start() {
     this.#connect();
     this.#pinger = setInterval(() => this.#look(), PING_AFTER_MS / 2);
-    this.#homeChecker = setInterval(async () => (await this.#regions.mayReturn(this.#cluster)) && this.link && this.present(), CHECK_EVERY_MS);
+    this.#homeChecker = setInterval(
+      async () => (await this.#regions.mayReturn(this.#cluster)) && this.link && this.present(),
+      CHECK_EVERY_MS,
+    );
   }
 
   stop() {
@@ -94,8 +97,16 @@ export class Connection {
     this.#isWelcome = true;
     this.#avoided = undefined;
     const left = Math.min(0.9 * (claims(this.#presented).exp * 1000 - now), TIMER_MAX_MS);
-    if (!Number.isNaN(left)) this.#timer = setTimeout(() => this.present(), Math.max(left, RENEWAL_MIN_MS));
-    this.#owner.report({ state: 'online', auth: this.#presented ? 'ok' : 'anonymous', node: this.link.node, region: this.#regions.current ?? null, transport: this.link.transport, problem: null });
+    if (!Number.isNaN(left))
+      this.#timer = setTimeout(() => this.present(), Math.max(left, RENEWAL_MIN_MS));
+    this.#owner.report({
+      state: 'online',
+      auth: this.#presented ? 'ok' : 'anonymous',
+      node: this.link.node,
+      region: this.#regions.current ?? null,
+      transport: this.link.transport,
+      problem: null,
+    });
     for (const done of this.#waiting.splice(0)) done();
   }
 
@@ -103,7 +114,8 @@ export class Connection {
   troubled(code, regions) {
     if (code === 'wrong_region' && this.#regions.refused(regions)) return this.#leaveSoon();
     const now = performance.now();
-    if (now - this.#trouble.last > CALM_MS) this.#trouble = { since: now, patience: PATIENCE_MS[0] };
+    if (now - this.#trouble.last > CALM_MS)
+      this.#trouble = { since: now, patience: PATIENCE_MS[0] };
     const { since, patience } = Object.assign(this.#trouble, { last: now });
     if (now - since < patience || this.#cluster.nodes.length < 2) return;
     this.#trouble = { last: now, since: now, patience: Math.min(4 * patience, PATIENCE_MS[1]) };
@@ -127,7 +139,11 @@ export class Connection {
     this.#avoided = this.link?.node ?? this.#avoided;
     // A token that ends during a connection needs no login, unless the next one is refused, too.
     const isPassing = this.#isWelcome || (this.link && !AUTH[code]);
-    this.#end(isPassing ? { state: 'connecting', ...((message || !this.#isWelcome) && { problem }) } : failed);
+    this.#end(
+      isPassing
+        ? { state: 'connecting', ...((message || !this.#isWelcome) && { problem }) }
+        : failed,
+    );
     for (const done of this.#waiting.splice(0)) done(code ?? 'offline', problem);
 
     const [least, most] = PAUSE_MS;
@@ -165,7 +181,8 @@ export class Connection {
       this.#heard();
       this.#owner.opened(token);
     } catch (error) {
-      if (attempt === this.#attempt) this.leave(error.name === 'ShoalError' ? error.code : 'offline', error.message);
+      if (attempt === this.#attempt)
+        this.leave(error.name === 'ShoalError' ? error.code : 'offline', error.message);
     }
   }
 
@@ -175,7 +192,11 @@ export class Connection {
     const { urls, onCluster } = this.#options;
     const began = performance.now();
     let mayChange;
-    const found = discover([...urls, ...addresses(this.#cluster)], this.#cluster.cluster, () => (mayChange = this.#cluster.isStored));
+    const found = discover(
+      [...urls, ...addresses(this.#cluster)],
+      this.#cluster.cluster,
+      () => (mayChange = this.#cluster.isStored),
+    );
     this.#cluster = await found.catch(() => (mayChange ? discover(urls) : found));
     const tell = () => onCluster?.({ ...this.#cluster, region: this.#regions.current });
     tell();

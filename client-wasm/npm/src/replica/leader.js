@@ -59,7 +59,16 @@ export class Leader {
   // The key and the write of the inbox that the engine takes now.
   #taking;
   #changed = unchanged();
-  status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, region: null, transport: null, pending: 0, problem: null };
+  status = {
+    state: 'connecting',
+    auth: 'unknown',
+    storage: 'ok',
+    node: null,
+    region: null,
+    transport: null,
+    pending: 0,
+    problem: null,
+  };
 
   // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)`, `hull(collection, range)` and `resign()`.
   // `options`: urls, transport, token.
@@ -79,7 +88,8 @@ export class Leader {
       opened: (token) => this.#perform(engine.opened(token)),
       received: (bytes) => {
         // Before the engine sees an acknowledgement, because the tab can close at any time after that.
-        if (this.status.state === 'online' && this.status.region && engine.pending() > 0) options.onWrite?.(this.status.region);
+        if (this.status.state === 'online' && this.status.region && engine.pending() > 0)
+          options.onWrite?.(this.status.region);
         this.#perform(engine.received(bytes));
       },
       ping: () => this.#perform(engine.ping()),
@@ -113,13 +123,16 @@ export class Leader {
     if (type === 'join') return this.#welcome(message);
     if (type === 'inbox') return this.#takeInbox();
     if (type === 'write') return this.#early ? this.#early.push(write) : this.#writeOwn(write);
-    if (type === 'hold') return this.#connection.requested(), this.#changeRange(message);
+    if (type === 'hold') return (this.#connection.requested(), this.#changeRange(message));
     if (type === 'discard') return this.#discard(message.entry);
     if (type === 'request') this.#request(message);
   }
 
   async #changeRange({ keyspace, name, range }) {
-    this.#ranges.set(JSON.stringify([keyspace, name]), await this.#term.hull([keyspace, name], range));
+    this.#ranges.set(
+      JSON.stringify([keyspace, name]),
+      await this.#term.hull([keyspace, name], range),
+    );
     if (!this.#isStopped) this.#hold(keyspace, name);
   }
 
@@ -131,10 +144,13 @@ export class Leader {
       this.subscription(keyspace, name, 'behind');
       this.#subscriptions.delete(JSON.stringify([keyspace, name]));
     }
-    const bounds = (range || ['', '']).map((bound) => Uint8Array.from(bound, (character) => character.charCodeAt(0)));
+    const bounds = (range || ['', '']).map((bound) =>
+      Uint8Array.from(bound, (character) => character.charCodeAt(0)),
+    );
     const actions = isParked ? [] : this.#engine.hold([keyspace, name], ...bounds);
     // Keys with open writes may have entered or left the range.
-    if (actions.some(([what]) => what === 'collection')) this.#changeOf(keyspace, name).isWhole = true;
+    if (actions.some(([what]) => what === 'collection'))
+      this.#changeOf(keyspace, name).isWhole = true;
     this.#perform(actions);
   }
 
@@ -146,10 +162,18 @@ export class Leader {
   }
 
   #request({ requestId, what, about }) {
-    if (what === 'settle') return this.#settling.push(requestId), this.#takeInbox();
-    if (what === 'regroup') return this.#parking.again(), this.#term.tell({ type: 'regrouped' }), this.responded(requestId);
+    if (what === 'settle') return (this.#settling.push(requestId), this.#takeInbox());
+    if (what === 'regroup')
+      return (
+        this.#parking.again(),
+        this.#term.tell({ type: 'regrouped' }),
+        this.responded(requestId)
+      );
     this.#connection.requested();
-    if (what === 'present') return this.#connection.present(about[0], (code, text) => this.responded(requestId, code, text));
+    if (what === 'present')
+      return this.#connection.present(about[0], (code, text) =>
+        this.responded(requestId, code, text),
+      );
     this.#ask(requestId, what, about);
   }
 
@@ -163,9 +187,16 @@ export class Leader {
 
   #writeOwn(write) {
     // An inbox that could not be read may have earlier writes.
-    if (this.#detoured.size > 0 || this.#problems.inbox || write.replaces || this.#parking.lacks(write.keyspace)) {
+    if (
+      this.#detoured.size > 0 ||
+      this.#problems.inbox ||
+      write.replaces ||
+      this.#parking.lacks(write.keyspace)
+    ) {
       this.#detoured.add(write.id);
-      return this.#term.post(write).then((hasFailed) => hasFailed && this.#detoured.delete(write.id));
+      return this.#term
+        .post(write)
+        .then((hasFailed) => hasFailed && this.#detoured.delete(write.id));
     }
     this.#parking.release(write);
     this.#unstored.push(write);
@@ -176,7 +207,15 @@ export class Leader {
     this.#connection.requested();
     if (what === 'retry') return this.#retry(id, text);
     try {
-      this.#perform(this.#engine.write(id, [keyspace, collection, key, level], path, [what, form, text, context, expiresAt]));
+      this.#perform(
+        this.#engine.write(id, [keyspace, collection, key, level], path, [
+          what,
+          form,
+          text,
+          context,
+          expiresAt,
+        ]),
+      );
     } catch ([code, message]) {
       this.resolved(id, 'failed', code, message);
     }
@@ -198,10 +237,19 @@ export class Leader {
     const { write, failure } = record;
     this.#detoured.delete(write.id);
     this.#parking.release(write);
-    if (failure || this.#parking.lacks(write.keyspace) || (write.replaces && this.status.state !== 'online')) {
+    if (
+      failure ||
+      this.#parking.lacks(write.keyspace) ||
+      (write.replaces && this.status.state !== 'online')
+    ) {
       this.#parking.set(key, record, true);
       if (!failure && write.replaces) this.#parking.replace(write);
-      return this.resolved(write.id, failure ? 'failed' : 'parked', failure?.code, failure?.message);
+      return this.resolved(
+        write.id,
+        failure ? 'failed' : 'parked',
+        failure?.code,
+        failure?.message,
+      );
     }
     this.#inbox.taken.push(key);
     this.#taking = { key, write };
@@ -247,7 +295,12 @@ export class Leader {
       this.#timer = setTimeout(() => this.#perform(this.#engine.tick()), Math.ceil(wait) + 1);
     }
     this.#report();
-    const isBusy = this.status.pending > 0 || this.#isCommitting || this.#early || this.#inbox.isReading || this.#problems.inbox;
+    const isBusy =
+      this.status.pending > 0 ||
+      this.#isCommitting ||
+      this.#early ||
+      this.#inbox.isReading ||
+      this.#problems.inbox;
     if (!isBusy) for (const requestId of this.#settling.splice(0)) this.responded(requestId);
   }
 
@@ -265,30 +318,56 @@ export class Leader {
     const pending = this.#engine.pending() + this.#parking.pending;
     if (pending < this.status.pending) this.#problems.write = null;
     const { storage, slow, inbox, connection, write } = this.#problems;
-    const now = { ...this.status, ...status, pending, storage: storage ? 'failing' : 'ok', problem: storage ?? slow ?? inbox ?? connection ?? write ?? null };
-    const isNew = this.#isOutboxNew() || Object.keys(now).some((name) => now[name] !== this.status[name]);
+    const now = {
+      ...this.status,
+      ...status,
+      pending,
+      storage: storage ? 'failing' : 'ok',
+      problem: storage ?? slow ?? inbox ?? connection ?? write ?? null,
+    };
+    const isNew =
+      this.#isOutboxNew() || Object.keys(now).some((name) => now[name] !== this.status[name]);
     if (!isNew && collections.size + subscriptions.length === 0) return;
     // Send waiting data first. Then the node can work while this tab reports thousands of rows.
     this.#connection.link?.flush();
     this.status = now;
     this.#changed = unchanged();
-    this.#tellOf({ type: 'changes', subscriptions }, [...collections.values()].map((change) => this.#describe(change)));
+    this.#tellOf(
+      { type: 'changes', subscriptions },
+      [...collections.values()].map((change) => this.#describe(change)),
+    );
   }
 
   #tellOf(message, collections) {
     const skew = this.#engine.time() - Date.now();
-    this.#term.tell({ ...message, protocol: TAB_PROTOCOL, collections, skew, outbox: this.#outbox(message.type === 'state'), status: this.status });
+    this.#term.tell({
+      ...message,
+      protocol: TAB_PROTOCOL,
+      collections,
+      skew,
+      outbox: this.#outbox(message.type === 'state'),
+      status: this.status,
+    });
   }
 
   // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of all.
   #describe({ place, isWhole, pages, keys }) {
-    const [listed, conflict, allPages = [], allKeys = []] = this.#engine.collection(place, isWhole) ?? [];
+    const [listed, conflict, allPages = [], allKeys = []] =
+      this.#engine.collection(place, isWhole) ?? [];
     if (isWhole) {
       pages = allPages.map(([start, bytes]) => [nameOf(start), bytes]);
       keys = allKeys;
     }
     const pending = [...keys].map((key) => [key, this.#engine.read([...place, key])]);
-    return { keyspace: place[0], name: place[1], isWhole, listed: listed?.map(nameOf), conflict, pages: [...pages], pending };
+    return {
+      keyspace: place[0],
+      name: place[1],
+      isWhole,
+      listed: listed?.map(nameOf),
+      conflict,
+      pages: [...pages],
+      pending,
+    };
   }
 
   // Sends the current state to a tab that asks for some collections, and the outcomes of its open `writes`.
@@ -298,7 +377,9 @@ export class Leader {
     const numbers = new Map();
     let slice = [];
     let size = 0;
-    for (const [, bytes] of tab === this.#term.tab ? [] : describe().flatMap(({ pages }) => pages)) {
+    for (const [, bytes] of tab === this.#term.tab
+      ? []
+      : describe().flatMap(({ pages }) => pages)) {
       slice.push([Math.random(), bytes]);
       if ((size += bytes.length) < SLICE_BYTES) continue;
       for (const [number, bytes] of slice) numbers.set(bytes, number);
@@ -310,20 +391,38 @@ export class Leader {
     }
 
     for (const id of writes) if (this.#outcomes.has(id)) this.#term.tell(this.#outcomes.get(id));
-    const subscriptions = collections.map((one) => this.#subscriptions.get(JSON.stringify(one))).filter(Boolean);
-    const all = describe().map((one) => ({ ...one, pages: one.pages.map(([start, bytes]) => [start, numbers.get(bytes) ?? bytes]) }));
-    this.#tellOf({ type: 'state', tab, subscriptions, keyspaces: JSON.parse(this.#engine.keyspaces()), staged: [...numbers.values()] }, all);
+    const subscriptions = collections
+      .map((one) => this.#subscriptions.get(JSON.stringify(one)))
+      .filter(Boolean);
+    const all = describe().map((one) => ({
+      ...one,
+      pages: one.pages.map(([start, bytes]) => [start, numbers.get(bytes) ?? bytes]),
+    }));
+    this.#tellOf(
+      {
+        type: 'state',
+        tab,
+        subscriptions,
+        keyspaces: JSON.parse(this.#engine.keyspaces()),
+        staged: [...numbers.values()],
+      },
+      all,
+    );
   }
 
   #changeOf(...place) {
     const { collections } = this.#changed;
     const id = JSON.stringify(place);
-    if (!collections.has(id)) collections.set(id, { place, isWhole: false, pages: new Map(), keys: new Set() });
+    if (!collections.has(id))
+      collections.set(id, { place, isWhole: false, pages: new Map(), keys: new Set() });
     return collections.get(id);
   }
 
   #isOutboxNew() {
-    return !this.#outboxPause && (this.#parking.changes.size > 0 || this.#failedCount !== this.#engine.failed());
+    return (
+      !this.#outboxPause &&
+      (this.#parking.changes.size > 0 || this.#failedCount !== this.#engine.failed())
+    );
   }
 
   // Returns the rejected and the parked writes: all for one tab that joins, or what has changed for all tabs.
@@ -336,8 +435,16 @@ export class Leader {
     this.#parking.changes = new Map();
     this.#failedCount = this.#engine.failed();
     const count = this.#failedCount + records.size - pending;
-    if (count > REJECTED_AT_ONCE) this.#outboxPause = setTimeout(() => ((this.#outboxPause = null), this.#perform([])), count * REJECTED_PAUSE_MS);
-    return [before === this.#failedCount ? undefined : this.#engine.rejected(), [...changes], isFull];
+    if (count > REJECTED_AT_ONCE)
+      this.#outboxPause = setTimeout(
+        () => ((this.#outboxPause = null), this.#perform([])),
+        count * REJECTED_PAUSE_MS,
+      );
+    return [
+      before === this.#failedCount ? undefined : this.#engine.rejected(),
+      [...changes],
+      isFull,
+    ];
   }
 
   // The actions that the engine returns, each by its name.
@@ -352,8 +459,13 @@ export class Leader {
       this.#problems.slow = "the browser's storage does not respond: another tab may block it";
       this.#perform([]);
     }, COMMIT_SLOW_MS);
-    const stored = this.#store.commit(this.#term.number, records, taken).finally(() => (clearTimeout(slow), delete this.#problems.slow));
-    this.#running = stored.then(() => this.#committed(), (error) => this.#notCommitted(error, own, taken));
+    const stored = this.#store
+      .commit(this.#term.number, records, taken)
+      .finally(() => (clearTimeout(slow), delete this.#problems.slow));
+    this.#running = stored.then(
+      () => this.#committed(),
+      (error) => this.#notCommitted(error, own, taken),
+    );
   }
 
   #committed() {
@@ -370,12 +482,12 @@ export class Leader {
   // Returns the writes of this tab that are neither stored nor failed.
   #notCommitted({ code, message }, own, taken) {
     if (this.#isStopped) return own;
-    if (code === 'deposed') return this.#term.resign(), own;
+    if (code === 'deposed') return (this.#term.resign(), own);
 
     const failed = [...own, ...this.#unstored.splice(0)];
     for (const { id } of failed) this.resolved(id, 'failed', code, message);
     // The engine cannot take writes back. The next one begins with what is stored.
-    if (failed.length > 0) return this.#term.resign(), [];
+    if (failed.length > 0) return (this.#term.resign(), []);
 
     this.#inbox.taken.unshift(...taken);
     this.#problems.storage = message;
@@ -447,7 +559,8 @@ export class Leader {
       this.#parking.set(key, write.what !== 'retry' && { write, failure: { code, message } });
     }
     const resolved = { type: 'resolved', id, outcome, code, message };
-    if (this.#outcomes.set(id, resolved).size > OUTCOMES_MAX) this.#outcomes = new Map([...this.#outcomes].slice(OUTCOMES_MAX / 2));
+    if (this.#outcomes.set(id, resolved).size > OUTCOMES_MAX)
+      this.#outcomes = new Map([...this.#outcomes].slice(OUTCOMES_MAX / 2));
     this.#term.tell(resolved);
   }
 
@@ -458,7 +571,8 @@ export class Leader {
       if (this.#connection.isLeaving) code = 'offline';
     }
     // Not at once, because the other actions of this call come first.
-    if (this.#parking.isOwn(requestId)) queueMicrotask(() => this.#isStopped || this.#parking.responded(requestId, code, text));
+    if (this.#parking.isOwn(requestId))
+      queueMicrotask(() => this.#isStopped || this.#parking.responded(requestId, code, text));
     // The tab may have asked for a keyspace, so the response includes all keyspaces.
     const keyspaces = code ? [] : JSON.parse(this.#engine.keyspaces());
     this.#term.tell({ type: 'responded', requestId, code, text, keyspaces });

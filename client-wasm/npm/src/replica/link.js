@@ -18,11 +18,14 @@ const PIECE_BYTES_MAX = 65_536;
 // cluster's id: responses of other clusters are refused, and `onOther` is called if there are no others.
 export async function discover(urls, wanted, onOther) {
   const describe = async (url) => {
-    const response = await fetch(new URL('/shoal.json', url), { signal: AbortSignal.timeout(DISCOVER_MS) });
+    const response = await fetch(new URL('/shoal.json', url), {
+      signal: AbortSignal.timeout(DISCOVER_MS),
+    });
     if (response.status === 403) throw new ShoalError('config', (await response.json()).detail);
     if (!response.ok) throw new Error(`${url} responds with ${response.status}`);
     const found = await response.json();
-    if (wanted && found.cluster !== wanted) throw new ShoalError('offline', `another cluster responds at ${url}: reload to use that one`);
+    if (wanted && found.cluster !== wanted)
+      throw new ShoalError('offline', `another cluster responds at ${url}: reload to use that one`);
     return found;
   };
   try {
@@ -40,33 +43,51 @@ export async function discover(urls, wanted, onOther) {
 // Returns true if `urls` lead to the cluster that was at `known`, and false if no node responds. Otherwise fails with
 // `config`. `id` is that cluster's, if it was ever reached.
 export async function isSameCluster(urls, known, id) {
-  const idAt = (urls) => discover(urls).then(({ cluster }) => cluster, () => {});
+  const idAt = (urls) =>
+    discover(urls).then(
+      ({ cluster }) => cluster,
+      () => {},
+    );
   const asked = idAt(urls);
   const former = idAt(known);
   const found = await asked;
   const wanted = (found && id) ?? (await former);
-  if (wanted && found !== wanted) throw new ShoalError('config', `the cluster of the stored data does not respond at ${urls}: open each cluster with another \`name\``);
+  if (wanted && found !== wanted)
+    throw new ShoalError(
+      'config',
+      `the cluster of the stored data does not respond at ${urls}: open each cluster with another \`name\``,
+    );
   return !!found;
 }
 
 // Returns the addresses of a cluster's nodes.
-export const addresses = (cluster) => cluster.nodes.flatMap(({ websocket }) => websocket.map((url) => url.replace(/^ws/, 'http')));
+export const addresses = (cluster) =>
+  cluster.nodes.flatMap(({ websocket }) => websocket.map((url) => url.replace(/^ws/, 'http')));
 
 // Opens a link to one of the cluster's nodes; to `avoided` only if no other can be reached. `by` has the transport
 // and the class for WebSockets.
 export async function dial(cluster, by, avoided) {
   // Equal nodes are tried in random order, so that pages spread over them.
   const rank = (node) => (node.alive ? 0 : 1) + Math.random();
-  const nodes = cluster.nodes.map((node) => [rank(node), node]).sort(([a], [b]) => a - b).map(([, node]) => node);
+  const nodes = cluster.nodes
+    .map((node) => [rank(node), node])
+    .sort(([a], [b]) => a - b)
+    .map(([, node]) => node);
   // The avoided node comes after those that are said to be down, because it says so of all others if it is cut off.
   const others = nodes.filter(({ name }) => name !== avoided);
   const last = nodes.filter(({ name }) => name === avoided);
   let problem = new ShoalError('offline', 'the cluster names no node');
   while (others.length + last.length > 0) {
-    const dialled = (others.length > 0 ? others : last).splice(0, 2).map((node) => reach(node, cluster.certificate_hashes, by));
+    const dialled = (others.length > 0 ? others : last)
+      .splice(0, 2)
+      .map((node) => reach(node, cluster.certificate_hashes, by));
     try {
       const first = await Promise.any(dialled);
-      for (const other of dialled) other.then((link) => link !== first && link.close(), () => {});
+      for (const other of dialled)
+        other.then(
+          (link) => link !== first && link.close(),
+          () => {},
+        );
       return first;
     } catch ({ errors }) {
       [problem] = errors;
@@ -76,22 +97,29 @@ export async function dial(cluster, by, avoided) {
 }
 
 async function reach(node, hashes, { transport, webSocket }) {
-  const canTransport = transport !== 'websocket' && globalThis.WebTransport && node.webtransport.length > 0;
+  const canTransport =
+    transport !== 'websocket' && globalThis.WebTransport && node.webtransport.length > 0;
   if (canTransport) {
     try {
-      return await within(WEBTRANSPORT_MS, SILENT, (signal) => overWebTransport(node, hashes, signal));
+      return await within(WEBTRANSPORT_MS, SILENT, (signal) =>
+        overWebTransport(node, hashes, signal),
+      );
     } catch (error) {
       if (transport === 'webtransport') throw error;
     }
   }
   // A node that is starting has not announced its addresses yet.
   if (!node.websocket[0]) throw new ShoalError('offline', `${node.name} cannot be reached`);
-  if (!webSocket) throw new ShoalError('config', 'there is no WebSocket here; give its class as `webSocket`');
+  if (!webSocket)
+    throw new ShoalError('config', 'there is no WebSocket here; give its class as `webSocket`');
   return within(OPEN_MS, SILENT, (signal) => overWebSocket(node, webSocket, signal));
 }
 
 async function overWebTransport(node, hashes, signal) {
-  const serverCertificateHashes = hashes.map((hash) => ({ algorithm: 'sha-256', value: unhex(hash) }));
+  const serverCertificateHashes = hashes.map((hash) => ({
+    algorithm: 'sha-256',
+    value: unhex(hash),
+  }));
   const session = new WebTransport(node.webtransport[0], { serverCertificateHashes });
   signal.addEventListener('abort', () => session.close());
   session.closed.catch(() => {});
@@ -101,9 +129,18 @@ async function overWebTransport(node, hashes, signal) {
   let waiting = 0;
   const send = (bytes) => {
     waiting += bytes.length;
-    writer.write(bytes).then(() => (waiting -= bytes.length), () => {});
+    writer.write(bytes).then(
+      () => (waiting -= bytes.length),
+      () => {},
+    );
   };
-  const link = new Link(node.name, 'webtransport', send, () => session.close(), () => waiting);
+  const link = new Link(
+    node.name,
+    'webtransport',
+    send,
+    () => session.close(),
+    () => waiting,
+  );
   read(stream.readable.getReader(), link);
   return link;
 }
@@ -125,7 +162,13 @@ function overWebSocket(node, WebSocket, signal) {
   return new Promise((resolve, reject) => {
     const socket = new WebSocket(node.websocket[0]);
     socket.binaryType = 'arraybuffer';
-    const link = new Link(node.name, 'websocket', (bytes) => socket.send(bytes), () => socket.close(), () => socket.bufferedAmount);
+    const link = new Link(
+      node.name,
+      'websocket',
+      (bytes) => socket.send(bytes),
+      () => socket.close(),
+      () => socket.bufferedAmount,
+    );
     socket.onopen = () => resolve(link);
     socket.onmessage = ({ data }) => link.received(new Uint8Array(data));
     socket.onclose = () => {
@@ -182,6 +225,7 @@ export class Link {
     if (!this.#isOpen || queue.length === 0) return;
     const whole = new Uint8Array(queue.reduce((sum, bytes) => sum + bytes.length, 0));
     queue.reduce((at, bytes) => (whole.set(bytes, at), at + bytes.length), 0);
-    for (let at = 0; at < whole.length; at += PIECE_BYTES_MAX) this.#send(whole.subarray(at, at + PIECE_BYTES_MAX));
+    for (let at = 0; at < whole.length; at += PIECE_BYTES_MAX)
+      this.#send(whole.subarray(at, at + PIECE_BYTES_MAX));
   }
 }

@@ -9,13 +9,20 @@ import { ShoalError } from '../errors.js';
 export const KEEP_MS = 600_000;
 
 // Whether a read may have this error only because of the level `each`.
-export const isTooHigh = (error) => ['unavailable', 'needs_index', 'bad_query'].includes(error?.code);
-export const staleError = () => new ShoalError('stale', 'this region may lack some writes of this client; repeat the call to read without them');
+export const isTooHigh = (error) =>
+  ['unavailable', 'needs_index', 'bad_query'].includes(error?.code);
+export const staleError = () =>
+  new ShoalError(
+    'stale',
+    'this region may lack some writes of this client; repeat the call to read without them',
+  );
 
 // Resolves to the result of `read`, which has the level `each`, if `region` may lack writes, and else to nothing. If that read is impossible, it fails with
 // `stale` once. `written` and `settled` return a record that all tabs share, after adding their argument to it.
 export async function readAgain({ written, settled }, keyspace, region, read) {
-  const doubted = Object.entries(written()).filter(([other, at]) => other !== region && settled()[[keyspace, other]] !== at);
+  const doubted = Object.entries(written()).filter(
+    ([other, at]) => other !== region && settled()[[keyspace, other]] !== at,
+  );
   const settle = (before) => {
     for (const [other, at] of doubted) if (at < before) settled({ [[keyspace, other]]: at });
   };
@@ -38,8 +45,20 @@ export function pageWrites({ own, onWrite }) {
   const note = (at, { acks }, region) => acks && region && onWrite(region);
   const guard = async (request, node, send) => {
     let region;
-    let result = await send({ ...request, read: (body, headers) => ((region = headers.get('shoal-region')), request.read(body, headers)) });
-    for (const keyspace of new Set(request.keyspaces)) await readAgain(own, keyspace, region, async () => (result = await readAtEach(request, send)));
+    let result = await send({
+      ...request,
+      read: (body, headers) => (
+        (region = headers.get('shoal-region')),
+        request.read(body, headers)
+      ),
+    });
+    for (const keyspace of new Set(request.keyspaces))
+      await readAgain(
+        own,
+        keyspace,
+        region,
+        async () => (result = await readAtEach(request, send)),
+      );
     return result;
   };
   return { note, guard, fetched: nothing, contextOf: nothing, forget: nothing };

@@ -47,7 +47,9 @@ export class Parking {
   lacks(keyspace) {
     if (keyspace === undefined || this.#known.has(keyspace)) return false;
     if (!this.#names.includes(keyspace)) this.#names.push(keyspace);
-    if (!this.#asking.has(keyspace)) this.#asking.add(keyspace), queueMicrotask(() => this.#owner.lookUp(this.#names.indexOf(keyspace), keyspace));
+    if (!this.#asking.has(keyspace))
+      (this.#asking.add(keyspace),
+        queueMicrotask(() => this.#owner.lookUp(this.#names.indexOf(keyspace), keyspace)));
     return true;
   }
 
@@ -79,13 +81,15 @@ export class Parking {
   // Drops the deferred write that a stored one replaces.
   replace(write) {
     const [key, record] = this.find(placeOf(write, write.replaces));
-    if (key) this.set(key), this.#owner.resolved(record.write.id, 'failed', 'replaced');
+    if (key) (this.set(key), this.#owner.resolved(record.write.id, 'failed', 'replaced'));
   }
 
   // Stops deferring the write to the key of `later`, or all writes.
   release(later) {
     if (this.pending === 0) return;
-    for (const [key, record] of later ? [this.find(placeOf(later, later.key))] : [...this.records]) {
+    for (const [key, record] of later
+      ? [this.find(placeOf(later, later.key))]
+      : [...this.records]) {
       if (!record?.write.replaces || record.failure || this.records.get(key) !== record) continue;
       this.set(key, null, true);
       this.#owner.take(key, { ...record.write, replaces: undefined });
@@ -120,18 +124,33 @@ export class Parking {
     else if (new ShoalError(code, message).retryable) return this.#later();
 
     for (const hold of [...this.#holds.values()].filter(([of]) => of === keyspace)) {
-      code ? this.#owner.subscription(...hold, code === 'unknown_keyspace' ? 'keyspace_gone' : code, message) : this.#owner.hold(...hold);
+      code
+        ? this.#owner.subscription(
+            ...hold,
+            code === 'unknown_keyspace' ? 'keyspace_gone' : code,
+            message,
+          )
+        : this.#owner.hold(...hold);
     }
-    const due = [...this.records].filter(([, { write, failure }]) => !failure && write.keyspace === keyspace);
-    for (const [key, { write }] of due) this.set(key, code && { write, failure: { code, message } }, !code);
-    for (const [key, { write }] of due) code ? this.#owner.resolved(write.id, 'failed', code, message) : this.#owner.take(key, write);
+    const due = [...this.records].filter(
+      ([, { write, failure }]) => !failure && write.keyspace === keyspace,
+    );
+    for (const [key, { write }] of due)
+      this.set(key, code && { write, failure: { code, message } }, !code);
+    for (const [key, { write }] of due)
+      code ? this.#owner.resolved(write.id, 'failed', code, message) : this.#owner.take(key, write);
   }
 
   #later() {
-    this.#timer ??= setTimeout(() => this.again(Math.min(2 * this.#pause, PAUSE_MS[1])), this.#pause);
+    this.#timer ??= setTimeout(
+      () => this.again(Math.min(2 * this.#pause, PAUSE_MS[1])),
+      this.#pause,
+    );
   }
 }
 
 const placeOf = (write, key) => JSON.stringify([write.keyspace, write.collection, key]);
-const nameOf = ({ write, failure }) => (failure ? `w${write.id}` : write.replaces && placeOf(write, write.key));
-const sizeOf = (text) => (Array.isArray(text) ? text.reduce((sum, part) => sum + sizeOf(part), 0) : (text?.length ?? 0));
+const nameOf = ({ write, failure }) =>
+  failure ? `w${write.id}` : write.replaces && placeOf(write, write.key);
+const sizeOf = (text) =>
+  Array.isArray(text) ? text.reduce((sum, part) => sum + sizeOf(part), 0) : (text?.length ?? 0);

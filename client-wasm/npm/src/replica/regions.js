@@ -17,11 +17,15 @@ const NEAR_MS = 30;
 // The regions of a keyspace are fetched again after this time.
 const SETTINGS_MS = 60_000;
 
-const partIn = (cluster, name) => ({ ...cluster, nodes: cluster.nodes.filter(({ region }) => region === name) });
+const partIn = (cluster, name) => ({
+  ...cluster,
+  nodes: cluster.nodes.filter(({ region }) => region === name),
+});
 
 // Returns the engine's number of a level.
 export function levelNumber(level) {
-  if (!LEVELS.includes(level)) throw new ShoalError('config', '`level` must be local, global or each');
+  if (!LEVELS.includes(level))
+    throw new ShoalError('config', '`level` must be local, global or each');
   return LEVELS.indexOf(level);
 }
 
@@ -33,7 +37,10 @@ export function router(http, saved, failover) {
     const transport = fastTransportOf(http);
     // Not `transport.begin`, which refuses while the replica is offline. A lock is renewed even then.
     const call = new Call(transport.timeoutMs, signal);
-    const settings = await transport.request({ method: 'GET', path: pathOf('keyspaces', keyspace) }, call);
+    const settings = await transport.request(
+      { method: 'GET', path: pathOf('keyspaces', keyspace) },
+      call,
+    );
     known.set(keyspace, { ...settings, until: performance.now() + SETTINGS_MS });
     return settings;
   };
@@ -42,7 +49,8 @@ export function router(http, saved, failover) {
     if (cluster.nodes[0] && !cluster.nodes.some(({ region }) => region)) return http.urls;
     const settings = known.get(keyspace) ?? (await lookUp(keyspace, signal));
     // In the background, because the renewal of a lock must not wait.
-    if (settings.until < performance.now()) (settings.until = performance.now() + SETTINGS_MS), lookUp(keyspace).catch(() => {});
+    if (settings.until < performance.now())
+      ((settings.until = performance.now() + SETTINGS_MS), lookUp(keyspace).catch(() => {}));
     if (settings.confined && !cluster.nodes[0]) cluster = await discover(http.urls);
 
     const urlsIn = (name) => originsOf(addresses(partIn(cluster, name)));
@@ -73,10 +81,19 @@ export class Regions {
   // Opens a link in the best region that can be reached. `cluster` has arrived after `ms`.
   async dial(cluster, ms, avoided) {
     const all = new Set(cluster.nodes.map(({ region }) => region));
-    this.#home ??= (all.size > 1 && ms > NEAR_MS ? await discover(addresses(cluster), cluster.cluster).catch(() => cluster) : cluster).nodes[0]?.region;
-    const order = this.#options.failover === false ? [this.#home] : [...new Set([this.current, this.#home, ...this.#area, ...all])];
+    this.#home ??= (
+      all.size > 1 && ms > NEAR_MS
+        ? await discover(addresses(cluster), cluster.cluster).catch(() => cluster)
+        : cluster
+    ).nodes[0]?.region;
+    const order =
+      this.#options.failover === false
+        ? [this.#home]
+        : [...new Set([this.current, this.#home, ...this.#area, ...all])];
     let problem = new ShoalError('offline', `the cluster has no region ${this.#home}`);
-    for (const region of order.filter((one) => all.has(one)).sort((a, b) => this.#left.indexOf(a) - this.#left.indexOf(b))) {
+    for (const region of order
+      .filter((one) => all.has(one))
+      .sort((a, b) => this.#left.indexOf(a) - this.#left.indexOf(b))) {
       try {
         const link = await dial(partIn(cluster, region), this.#options, avoided);
         this.current = region;
@@ -107,9 +124,11 @@ export class Regions {
   async mayReturn(cluster) {
     const home = this.#home;
     const isAway = home && home !== this.current && !this.#wrong.has(home);
-    const found = isAway && (await discover(addresses(partIn(cluster, home)), cluster.cluster).catch(() => {}));
+    const found =
+      isAway && (await discover(addresses(partIn(cluster, home)), cluster.cluster).catch(() => {}));
     const nodes = found ? partIn(found, home).nodes : [];
-    this.#healthyCount = 2 * nodes.filter(({ alive }) => alive).length > nodes.length ? this.#healthyCount + 1 : 0;
+    this.#healthyCount =
+      2 * nodes.filter(({ alive }) => alive).length > nodes.length ? this.#healthyCount + 1 : 0;
     if (this.#healthyCount <= HEALTHY_CHECKS) return false;
     this.current = home;
     this.#left = [...this.#wrong];

@@ -23,7 +23,8 @@ const local = () => globalThis.indexedDB && globalThis.localStorage;
 
 // Pages that are not secure have neither locks nor channels. There, two tabs with a common store would continue the
 // same session and lose each other's writes.
-const canShare = () => globalThis.indexedDB && globalThis.navigator?.locks && globalThis.BroadcastChannel;
+const canShare = () =>
+  globalThis.indexedDB && globalThis.navigator?.locks && globalThis.BroadcastChannel;
 
 export async function openStore(name) {
   if (!canShare()) return new MemoryStore();
@@ -31,7 +32,11 @@ export async function openStore(name) {
     return new BrowserStore(name, await within(OPEN_MS, BLOCKED, () => open(name)));
   } catch (error) {
     if (error.code === 'timeout') throw error;
-    if (error.name === 'VersionError') throw new ShoalError('store_newer', 'a newer version of this page has changed the store: reload');
+    if (error.name === 'VersionError')
+      throw new ShoalError(
+        'store_newer',
+        'a newer version of this page has changed the store: reload',
+      );
     return new MemoryStore(); // Private windows of some browsers refuse.
   }
 }
@@ -65,15 +70,29 @@ class BrowserStore {
 
   // Returns all records, as one transaction sees them.
   async records() {
-    const [keys] = await this.#transact(['state'], 'readonly', (table) => [table('state').getAllKeys()]);
+    const [keys] = await this.#transact(['state'], 'readonly', (table) => [
+      table('state').getAllKeys(),
+    ]);
     // Numbers sort before all bytes, and arrays after them.
     const bounds = [0, ...keys.filter((_, at) => at % SLICE_PAGES === 0), []];
-    const slices = [['outbox'], ['meta'], ...bounds.slice(1).map((high, at) => ['state', IDBKeyRange.bound(bounds[at], high, false, true)])];
+    const slices = [
+      ['outbox'],
+      ['meta'],
+      ...bounds
+        .slice(1)
+        .map((high, at) => ['state', IDBKeyRange.bound(bounds[at], high, false, true)]),
+    ];
     // Browsers copy a result when it is first used.
     const copied = (request) => Object.assign(request, { onsuccess: () => request.result });
-    const read = (table) => slices.flatMap(([name, range]) => [table(name).getAllKeys(range), copied(table(name).getAll(range))]);
+    const read = (table) =>
+      slices.flatMap(([name, range]) => [
+        table(name).getAllKeys(range),
+        copied(table(name).getAll(range)),
+      ]);
     const found = await this.#transact(TABLES, 'readonly', read);
-    return slices.flatMap(([name], index) => found[2 * index].map((key, at) => [name, new Uint8Array(key), found[2 * index + 1][at]]));
+    return slices.flatMap(([name], index) =>
+      found[2 * index].map((key, at) => [name, new Uint8Array(key), found[2 * index + 1][at]]),
+    );
   }
 
   // Writes records, and removes the writes in `taken` from the inbox, in one transaction. Fails with `deposed` if the
@@ -81,14 +100,18 @@ class BrowserStore {
   commit(term, records, taken) {
     return this.#transact([...TABLES, INBOX], 'readwrite', (table) => {
       table(INBOX).add(0, fence(term));
-      for (const [name, key, value] of records) value === undefined ? table(name).delete(key) : table(name).put(value, key);
+      for (const [name, key, value] of records)
+        value === undefined ? table(name).delete(key) : table(name).put(value, key);
       for (const key of [fence(term), ...taken]) table(INBOX).delete(key);
     });
   }
 
   // Returns the current term.
   async term() {
-    const read = () => this.#transact([INBOX], 'readonly', (table) => [table(INBOX).count(IDBKeyRange.upperBound(fence(0)))]);
+    const read = () =>
+      this.#transact([INBOX], 'readonly', (table) => [
+        table(INBOX).count(IDBKeyRange.upperBound(fence(0))),
+      ]);
     const [count] = await within(OPEN_MS, BLOCKED, read);
     return count;
   }
@@ -101,7 +124,7 @@ class BrowserStore {
   // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it; that fails if `term` was ended.
   post(record, key, term) {
     return this.#transact([INBOX], 'readwrite', (table) => {
-      if (key) table(INBOX).add(0, fence(term)), table(INBOX).delete(fence(term));
+      if (key) (table(INBOX).add(0, fence(term)), table(INBOX).delete(fence(term)));
       record ? table(INBOX).put(record, key) : table(INBOX).delete(key);
     });
   }
@@ -109,7 +132,10 @@ class BrowserStore {
   // Returns the writes in the inbox after a key, with their keys.
   async posted(after) {
     const range = IDBKeyRange.lowerBound(after, true);
-    const [keys, writes] = await this.#transact([INBOX], 'readonly', (table) => [table(INBOX).getAllKeys(range), table(INBOX).getAll(range)]);
+    const [keys, writes] = await this.#transact([INBOX], 'readonly', (table) => [
+      table(INBOX).getAllKeys(range),
+      table(INBOX).getAll(range),
+    ]);
     return keys.map((key, at) => [key, writes[at]]);
   }
 
@@ -126,7 +152,9 @@ class BrowserStore {
   // Returns the number of writes in the inbox, and with `isAll` also those in the outbox.
   async waiting(isAll) {
     const tables = isAll ? [INBOX, 'outbox'] : [INBOX];
-    const counts = await this.#transact(tables, 'readonly', (table) => tables.map((name) => table(name).count(IDBKeyRange.lowerBound(0))));
+    const counts = await this.#transact(tables, 'readonly', (table) =>
+      tables.map((name) => table(name).count(IDBKeyRange.lowerBound(0))),
+    );
     return counts.reduce((sum, count) => sum + count);
   }
 
@@ -149,26 +177,42 @@ class BrowserStore {
       const requests = request((name) => transaction.objectStore(name));
       transaction.oncomplete = () => resolve(requests?.map(({ result }) => result));
       // The error of a request comes first. That of its transaction may not name the cause.
-      transaction.onerror = transaction.onabort = ({ target }) => reject(target.error?.name === 'ConstraintError' ? target.error : transaction.error);
+      transaction.onerror = transaction.onabort = ({ target }) =>
+        reject(target.error?.name === 'ConstraintError' ? target.error : transaction.error);
       // Not for reads: Chromium would report their end before it has delivered large values.
       if (mode === 'readwrite') transaction.commit();
     }).catch((error) => {
-      throw new ShoalError(error?.name === 'ConstraintError' ? 'deposed' : 'storage', `the browser's storage fails: ${error}`);
+      throw new ShoalError(
+        error?.name === 'ConstraintError' ? 'deposed' : 'storage',
+        `the browser's storage fails: ${error}`,
+      );
     });
   }
 }
 
 export class MemoryStore {
   isLasting = false;
-  async records() { return []; }
+  async records() {
+    return [];
+  }
   async commit() {}
   #inbox = [];
   #last = 0;
-  async post(record, key) { if (!key) this.#inbox.push([++this.#last, record]); }
-  async posted() { return this.#inbox.splice(0); }
-  witness() { return undefined; }
-  keep() { return true; }
-  async waiting() { return 0; }
+  async post(record, key) {
+    if (!key) this.#inbox.push([++this.#last, record]);
+  }
+  async posted() {
+    return this.#inbox.splice(0);
+  }
+  witness() {
+    return undefined;
+  }
+  keep() {
+    return true;
+  }
+  async waiting() {
+    return 0;
+  }
   close() {}
   async wipe() {}
 }

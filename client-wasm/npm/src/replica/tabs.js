@@ -77,7 +77,8 @@ export class Tabs {
     if (signal.aborted) return;
     this.#channel = new BroadcastChannel(this.#name);
     this.#channel.onmessage = ({ data }) => this.#heard(data);
-    const on = (event, handle) => globalThis.document?.addEventListener(event, handle, { signal: this.#end.signal });
+    const on = (event, handle) =>
+      globalThis.document?.addEventListener(event, handle, { signal: this.#end.signal });
     on('freeze', () => ((this.#isFrozen = true), this.#letGo('frozen')));
     on('resume', () => ((this.#isFrozen = false), this.#standAgain()));
     this.#pinger = setInterval(() => this.#ping(), PING_MS);
@@ -113,7 +114,7 @@ export class Tabs {
     try {
       await (this.#posting = this.#store.post({ write }));
     } catch ({ message }) {
-      return this.#fail(write, message), true;
+      return (this.#fail(write, message), true);
     }
     this.say({ type: 'inbox' });
     // The leading tab usually reports the write soon. If no tab leads now, this ends the wait.
@@ -136,7 +137,11 @@ export class Tabs {
     const freed = new Promise((resolve) => (free = resolve));
     await new Promise((taken) => {
       const options = { mode: 'shared', signal: this.#end.signal };
-      const lock = range ? globalThis.navigator.locks.request(name + JSON.stringify(range), options, () => (taken(), freed)).catch(taken) : taken();
+      const lock = range
+        ? globalThis.navigator.locks
+            .request(name + JSON.stringify(range), options, () => (taken(), freed))
+            .catch(taken)
+        : taken();
       this.#held.set(name, () => (free(), lock));
     });
     await freeLast?.();
@@ -174,7 +179,9 @@ export class Tabs {
 
   // Waits for the lock, then leads.
   #stand(signal) {
-    globalThis.navigator.locks.request(this.#lock, { signal }, () => this.#hold(signal)).catch(() => {});
+    globalThis.navigator.locks
+      .request(this.#lock, { signal }, () => this.#hold(signal))
+      .catch(() => {});
   }
 
   // Stops leading, and waits for the lock of the current term.
@@ -198,16 +205,26 @@ export class Tabs {
     const number = this.#term;
     const tell = (message) => {
       // Posting copies the pages, even if no tab listens. A tab that needs changes has asked for the state before.
-      const isForOthers = message.type === 'changes' ? this.#expected.size > 0 : message.tab !== this.tab;
+      const isForOthers =
+        message.type === 'changes' ? this.#expected.size > 0 : message.tab !== this.tab;
       if (isForOthers) this.#post({ ...message, term: number });
       this.#hear(message);
     };
     await this.#handover?.done;
-    const leader = signal.aborted || (await this.#lead({ number, tab: this.tab, tell, hull: this.#hull, post: (write) => this.#toInbox(write), resign: () => this.#standAgain() }));
+    const leader =
+      signal.aborted ||
+      (await this.#lead({
+        number,
+        tab: this.tab,
+        tell,
+        hull: this.#hull,
+        post: (write) => this.#toInbox(write),
+        resign: () => this.#standAgain(),
+      }));
     if (signal.aborted) return;
     this.#leader = leader;
     // This tab must not lead, so it releases the lock for good. Otherwise no other tab could lead.
-    if (!leader) return (this.#canLead = false), this.#letGo();
+    if (!leader) return ((this.#canLead = false), this.#letGo());
     this.#post({ type: 'led' });
     leader.start();
     this.#hear({ type: 'led' });
@@ -229,7 +246,8 @@ export class Tabs {
     for (const write of ahead) this.#toInbox(write);
     const done = running.then((failed) => {
       this.#handover = null;
-      for (const write of failed) ahead.length > 0 ? this.#fail(write, 'the write was not stored') : this.#toInbox(write);
+      for (const write of failed)
+        ahead.length > 0 ? this.#fail(write, 'the write was not stored') : this.#toInbox(write);
       for (const write of later) this.#toInbox(write);
     });
     this.#handover = { done, later };
@@ -244,7 +262,10 @@ export class Tabs {
     const term = this.#term;
     this.#pings.unanswered = 0;
     this.#hear({ type: 'unled', problem: 'the tab that holds the connection does not respond' });
-    await this.#store.endTerm(term).then(() => this.#enter(term + 1), () => this.#hear({ type: 'led' }));
+    await this.#store.endTerm(term).then(
+      () => this.#enter(term + 1),
+      () => this.#hear({ type: 'led' }),
+    );
   }
 
   #enter(term) {
@@ -262,7 +283,8 @@ export class Tabs {
     term === undefined ? (this.#pings.max = Infinity) : this.#enter(term);
     this.#checkSequence(message);
     if (type === 'ping') return this.#hasLock && this.#post({ type: 'pong' });
-    if (['join', 'inbox', 'write', 'hold', 'discard', 'request'].includes(type)) return this.#leader?.receive(message);
+    if (['join', 'inbox', 'write', 'hold', 'discard', 'request'].includes(type))
+      return this.#leader?.receive(message);
     // The outcome of a write and a logout hold in every term.
     if (term < this.#term && type !== 'resolved' && type !== 'dismissed') return;
     this.#pings.unanswered = 0;
@@ -286,6 +308,12 @@ export class Tabs {
   }
 
   #post(message) {
-    if (!this.#end.signal.aborted) this.#channel?.postMessage({ from: this.tab, term: this.#term, sequence: this.#sequence++, ...message });
+    if (!this.#end.signal.aborted)
+      this.#channel?.postMessage({
+        from: this.tab,
+        term: this.#term,
+        sequence: this.#sequence++,
+        ...message,
+      });
   }
 }

@@ -15,7 +15,8 @@ export const tokensOf = (account, source) => async () => {
   const identityOf = ({ iss, sub }) => sub && JSON.stringify({ iss, sub });
   const owner = identityOf(claims(token));
   const own = identityOf(account);
-  if (owner && owner !== own) throw new ShoalError('other_user', `the token is for ${owner}, but this client is for ${own}`);
+  if (owner && owner !== own)
+    throw new ShoalError('other_user', `the token is for ${owner}, but this client is for ${own}`);
   return token;
 };
 
@@ -24,7 +25,8 @@ async function fetchToken(source) {
   if (typeof source !== 'function') return source;
   try {
     const token = (await within(FETCH_MS, 'no response', (signal) => source({ signal })))?.trim();
-    if (token && !/^shoal_[\w-]+$/.test(token) && !claims(token).exp) throw new Error('its result is not a token');
+    if (token && !/^shoal_[\w-]+$/.test(token) && !claims(token).exp)
+      throw new Error('its result is not a token');
     return token || undefined;
   } catch (error) {
     throw new ShoalError('no_token', `the token function failed: ${error?.message ?? error}`);
@@ -41,7 +43,9 @@ export function grantsOf(token) {
 export function claims(token) {
   try {
     const bytes = atob(token.split('.')[1].replaceAll('-', '+').replaceAll('_', '/'));
-    return { ...JSON.parse(new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)))) };
+    return {
+      ...JSON.parse(new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)))),
+    };
   } catch {
     return {};
   }

@@ -13,7 +13,8 @@ import { exactValues } from '../values/terms.js';
 export function atOf(address) {
   const at = encodeAddress(address);
   // An empty key would name its collection.
-  if (at.split('/').includes('')) throw new ShoalError('config', `invalid address \`${at}\`: no part may be empty`);
+  if (at.split('/').includes(''))
+    throw new ShoalError('config', `invalid address \`${at}\`: no part may be empty`);
   return at;
 }
 
@@ -42,9 +43,15 @@ export class Operation {
     const { document } = this;
     checkAfter(read ?? {});
     // To a node, a removal with the context `none` means all content.
-    if (read.context === 'none' && !('put' in document)) throw new ShoalError('context_required', 'the read has found nothing, so there is nothing to remove');
+    if (read.context === 'none' && !('put' in document))
+      throw new ShoalError(
+        'context_required',
+        'the read has found nothing, so there is nothing to remove',
+      );
     const lifetime = (WRITING.some((name) => name in document) && read.lifetime) || undefined;
-    return Object.assign(new Operation({}), { document: { ...withDigitsOf(read, document), context: read.context, lifetime } });
+    return Object.assign(new Operation({}), {
+      document: { ...withDigitsOf(read, document), context: read.context, lifetime },
+    });
   }
 }
 
@@ -53,11 +60,16 @@ const WRITING = ['put', 'patch', 'document'];
 
 // Returns what is sent of an operation. Of a large map, that has only the lifetimes of the written fields.
 export function membersOf(operation) {
-  if (!(operation instanceof Operation)) throw new ShoalError('value', 'expected an `Operation`, such as Operation.counterAdd(1)');
+  if (!(operation instanceof Operation))
+    throw new ShoalError('value', 'expected an `Operation`, such as Operation.counterAdd(1)');
   const { lifetime, path, patch, document } = operation.document;
   if (!lifetime?.fields) return operation.document;
-  const names = Array.isArray(patch) ? patch.map((part) => part.path[0]) : (path ?? Object.keys(patch ?? document ?? {}));
-  const fields = Object.fromEntries(Object.entries(lifetime.fields).filter(([name]) => names.includes(name)));
+  const names = Array.isArray(patch)
+    ? patch.map((part) => part.path[0])
+    : (path ?? Object.keys(patch ?? document ?? {}));
+  const fields = Object.fromEntries(
+    Object.entries(lifetime.fields).filter(([name]) => names.includes(name)),
+  );
   return { ...operation.document, lifetime: { ...lifetime, fields } };
 }
 
@@ -66,8 +78,12 @@ export function withDigitsOf(read, members) {
   const exact = exactValues.get(read);
   const name = WRITING.find((one) => one in members);
   if (!exact || !name) return members;
-  if (Array.isArray(members.patch)) return { ...members, patch: members.patch.map((part) => withDigitsOf(read, part)) };
-  return { ...members, [name]: parseExact(withDigits(stringify(members[name]), memberAt(exact, members.path ?? []))) };
+  if (Array.isArray(members.patch))
+    return { ...members, patch: members.patch.map((part) => withDigitsOf(read, part)) };
+  return {
+    ...members,
+    [name]: parseExact(withDigits(stringify(members[name]), memberAt(exact, members.path ?? []))),
+  };
 }
 
 // Returns a merge patch as it is, and one with an `Operation` as a list of parts.
@@ -76,16 +92,29 @@ export function encodePatch(changes) {
   const leaves = leavesOf([], changes);
   if (!leaves.some(([, change]) => change instanceof Operation)) return changes;
   return leaves.map(([path, change]) => {
-    const { context = 'none', ...part } = change instanceof Operation ? change.document : change === null ? { delete: true } : { put: change };
-    if (context !== 'none') throw new ShoalError('value', 'an operation in a patch cannot have its own `after`; pass that to `patch`');
+    const { context = 'none', ...part } =
+      change instanceof Operation
+        ? change.document
+        : change === null
+          ? { delete: true }
+          : { put: change };
+    if (context !== 'none')
+      throw new ShoalError(
+        'value',
+        'an operation in a patch cannot have its own `after`; pass that to `patch`',
+      );
     return { ...part, path: [...path, ...(part.path ?? [])] };
   });
 }
 
 function leavesOf(path, change) {
   if (path.length > DEPTH_MAX) throw new ShoalError('value', 'the patch is nested too deeply');
-  if (isFields(change)) return Object.entries(change).flatMap(([name, inner]) => (inner === undefined ? [] : leavesOf([...path, name], inner)));
-  const areOperations = Array.isArray(change) && change.length > 0 && change.every((one) => one instanceof Operation);
+  if (isFields(change))
+    return Object.entries(change).flatMap(([name, inner]) =>
+      inner === undefined ? [] : leavesOf([...path, name], inner),
+    );
+  const areOperations =
+    Array.isArray(change) && change.length > 0 && change.every((one) => one instanceof Operation);
   return (areOperations ? change : [change]).map((one) => [path, one]);
 }
 
@@ -99,23 +128,31 @@ class Content {
   }
 
   get type() {
-    if (this.documents.length > 1) throw new ShoalError('type_conflict', `the content has several types: ${this.documents.map(({ type }) => type)}`);
+    if (this.documents.length > 1)
+      throw new ShoalError(
+        'type_conflict',
+        `the content has several types: ${this.documents.map(({ type }) => type)}`,
+      );
     return this.documents[0]?.type ?? null;
   }
 
   get siblings() {
-    return this.#as('register')?.values.map((one) => ('json' in one ? one.json : decodeName(one))) ?? [];
+    return (
+      this.#as('register')?.values.map((one) => ('json' in one ? one.json : decodeName(one))) ?? []
+    );
   }
 
   get value() {
     const type = this.type;
     const value = this.documents[0]?.value ?? null;
     if (type === 'set') return new Set(value.json.map(decodeName));
-    if (type === 'map') return Object.fromEntries(Object.keys(value).map((name) => [name, this.at(name).value]));
+    if (type === 'map')
+      return Object.fromEntries(Object.keys(value).map((name) => [name, this.at(name).value]));
     if (type !== 'register') return value;
 
     const { siblings } = this;
-    if (siblings.length > 1) throw new ShoalError('siblings', `expected one value, found ${siblings.length} siblings`);
+    if (siblings.length > 1)
+      throw new ShoalError('siblings', `expected one value, found ${siblings.length} siblings`);
     return siblings[0];
   }
 
@@ -131,7 +168,8 @@ class Content {
   }
 
   #as(type) {
-    if (!this.isAbsent && this.type !== type) throw new ShoalError('wrong_type', `this is a ${this.type}, not a ${type}`);
+    if (!this.isAbsent && this.type !== type)
+      throw new ShoalError('wrong_type', `this is a ${this.type}, not a ${type}`);
     return this.documents[0];
   }
 }
@@ -141,7 +179,11 @@ export class Entry extends Content {
     super(record.conflict ?? (record.type ? [record] : []));
     Object.assign(this, readOf(record), { weak: record.weak ?? false });
     if (super.expiresAt) this.lifetime = { expires_at: super.expiresAt };
-    if (exact?.values) exactValues.set(this, exact.values.map(({ json }) => json));
+    if (exact?.values)
+      exactValues.set(
+        this,
+        exact.values.map(({ json }) => json),
+      );
   }
 
   get expiresAt() {
@@ -150,11 +192,17 @@ export class Entry extends Content {
 }
 
 // Reads a record or the problem `not_found`. No other response passes for an absent key.
-export const entryOf = (record, exact) => new Entry(record.code === 'not_found' ? record : having(record, 'key'), exact);
+export const entryOf = (record, exact) =>
+  new Entry(record.code === 'not_found' ? record : having(record, 'key'), exact);
 
 export function documentOf(row, exact) {
   if (row.code === 'not_found') return null;
-  const document = { ...readOf(having(row, 'key')), value: row.value, conflicts: row.conflicts ?? {}, expiresAt: row.lifetime?.expires_at ?? null };
+  const document = {
+    ...readOf(having(row, 'key')),
+    value: row.value,
+    conflicts: row.conflicts ?? {},
+    expiresAt: row.lifetime?.expires_at ?? null,
+  };
   if (exact) exactValues.set(document, exact.value);
   return document;
 }
@@ -163,13 +211,24 @@ export const projectionOf = (row) => ({ ...namesOf(row), fields: row.fields });
 
 // Reads an acknowledgement. That of a consistent keyspace stands for a majority of its replicas.
 export function writtenOf(body, replicasCount = 1) {
-  if (body.version) return { acks: Math.floor(replicasCount / 2) + 1, fallbacks: 0, weak: false, atLeastOnce: false, version: body.version };
+  if (body.version)
+    return {
+      acks: Math.floor(replicasCount / 2) + 1,
+      fallbacks: 0,
+      weak: false,
+      atLeastOnce: false,
+      version: body.version,
+    };
   const { acks, fallbacks, weak, at_least_once } = having(body, 'acks');
   return { acks, fallbacks, weak, atLeastOnce: at_least_once ?? false, version: null };
 }
 
 export function checkAfter(read) {
-  if (read != null && !read.context) throw new ShoalError('context_required', '`after` takes a read of the whole key, as `get` and `getDocument` return it');
+  if (read != null && !read.context)
+    throw new ShoalError(
+      'context_required',
+      '`after` takes a read of the whole key, as `get` and `getDocument` return it',
+    );
 }
 
 export function defined(value) {
@@ -178,8 +237,20 @@ export function defined(value) {
 }
 
 // A name or an element is in base64 if it is not UTF-8.
-export const encodeName = (name) => (name instanceof Uint8Array ? { base64: btoa(binary(name)) } : defined(name));
-export const decodeName = (name = null) => (name?.base64 === undefined ? name : Uint8Array.from(atob(name.base64), (byte) => byte.charCodeAt(0)));
+export const encodeName = (name) =>
+  name instanceof Uint8Array ? { base64: btoa(binary(name)) } : defined(name);
+export const decodeName = (name = null) =>
+  name?.base64 === undefined
+    ? name
+    : Uint8Array.from(atob(name.base64), (byte) => byte.charCodeAt(0));
 
-const namesOf = ({ collection, key }) => ({ collection: decodeName(collection), key: decodeName(key) });
-const readOf = ({ context = 'none', version = null, lifetime = null, ...row }) => ({ ...namesOf(row), context, version, lifetime });
+const namesOf = ({ collection, key }) => ({
+  collection: decodeName(collection),
+  key: decodeName(key),
+});
+const readOf = ({ context = 'none', version = null, lifetime = null, ...row }) => ({
+  ...namesOf(row),
+  context,
+  version,
+  lifetime,
+});

@@ -30,30 +30,53 @@ export class Keys {
   read(at, call, { convert = entryOf, ...more }) {
     const sent = more.headers ?? { 'shoal-context': this.own.contextOf(at) };
     const read = (body, headers) => {
-      if (!more.parameters?.r) this.own.fetched(at, sent['shoal-context'], headers.get('shoal-region'));
-      return convert({ context: headers.get('shoal-context') ?? undefined, ...body }, exactValues.get(body));
+      if (!more.parameters?.r)
+        this.own.fetched(at, sent['shoal-context'], headers.get('shoal-region'));
+      return convert(
+        { context: headers.get('shoal-context') ?? undefined, ...body },
+        exactValues.get(body),
+      );
     };
-    return this.#request({ at, method: 'GET', headers: sent, mayBeAbsent: true, read, guard: this.own.guard, ...more }, call);
+    return this.#request(
+      { at, method: 'GET', headers: sent, mayBeAbsent: true, read, guard: this.own.guard, ...more },
+      call,
+    );
   }
 
   // A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time.
   async readBeforeWrite(at, { call, settings }, { w, level }) {
     const usual = settings.w === 'majority' ? Math.floor(settings.n / 2) + 1 : settings.w;
-    const isRelaxed = settings.quorum === 'sloppy' || (w ?? settings.w) === 1 || (w ?? usual) < usual;
+    const isRelaxed =
+      settings.quorum === 'sloppy' || (w ?? settings.w) === 1 || (w ?? usual) < usual;
     try {
-      return await this.read(at, isRelaxed ? call.part(0.5) : call, { parameters: { level }, canFallBack: isRelaxed, guard: null });
+      return await this.read(at, isRelaxed ? call.part(0.5) : call, {
+        parameters: { level },
+        canFallBack: isRelaxed,
+        guard: null,
+      });
     } catch (error) {
       // After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
-      if (!(error?.code === 'stale' ? settings.conflict === 'siblings' : isRelaxed && error?.retryable)) throw error;
+      if (
+        !(error?.code === 'stale'
+          ? settings.conflict === 'siblings'
+          : isRelaxed && error?.retryable)
+      )
+        throw error;
     }
-    return this.read(at, call, { parameters: { level, r: isRelaxed ? 1 : null }, headers: {}, guard: null });
+    return this.read(at, call, {
+      parameters: { level, r: isRelaxed ? 1 : null },
+      headers: {},
+      guard: null,
+    });
   }
 
   // Calls `work` with a *turn*, `{ call, settings }`, when this client's earlier writes to a key have ended.
   inTurn(at, options, work) {
     const transport = this.#transport;
     const call = transport.begin(options);
-    return transport.turns.take(`data/${at}`, call, async () => work({ call, settings: await transport.settingsOf(keyspaceOf(at), call) }));
+    return transport.turns.take(`data/${at}`, call, async () =>
+      work({ call, settings: await transport.settingsOf(keyspaceOf(at), call) }),
+    );
   }
 
   // Sends a write until there is a verdict.
@@ -72,18 +95,27 @@ export class Keys {
   // Returns the response to a write to a consistent keyspace.
   decide(write, call) {
     const read = (body) => having(body, 'version');
-    return this.#transport.decide((key) => requestOf({ ...write, headers: { ...write.headers, 'shoal-idempotency-key': key }, read }), call);
+    return this.#transport.decide(
+      (key) =>
+        requestOf({ ...write, headers: { ...write.headers, 'shoal-idempotency-key': key }, read }),
+      call,
+    );
   }
 
   repeat(pending, call) {
-    if (!pending?.headers?.['shoal-session']) throw new ShoalError('config', '`repeat` takes the `write` of an UnknownOutcome, if it has one');
+    if (!pending?.headers?.['shoal-session'])
+      throw new ShoalError(
+        'config',
+        '`repeat` takes the `write` of an UnknownOutcome, if it has one',
+      );
     return this.#sendNumbered({ ...pending, body: decodeName(pending.body) }, call, true);
   }
 
   // Returns a result or an error for each item. Each area gets a request of its own, because other nodes may serve it.
   async batch(items, parameters, call) {
     const areas = new Map();
-    for (const name of new Set(items.map(({ at }) => keyspaceOf(at)))) areas.set(name, await this.#areaOf(name, call));
+    for (const name of new Set(items.map(({ at }) => keyspaceOf(at))))
+      areas.set(name, await this.#areaOf(name, call));
 
     const results = new Map();
     const sendTo = async (area) => {
@@ -93,9 +125,14 @@ export class Keys {
         if (error instanceof ShoalError) return sent.map(() => error);
         // Another area may have stored its writes, so an abort must not hide their results.
         if (items[0].get) throw error;
-        return sent.map(() => new ShoalError('timeout', 'the call was aborted before this write was sent'));
+        return sent.map(
+          () => new ShoalError('timeout', 'the call was aborted before this write was sent'),
+        );
       };
-      const responses = area instanceof ShoalError ? sent.map(() => area) : await this.#sendBatch(sent, parameters, call).catch(spread);
+      const responses =
+        area instanceof ShoalError
+          ? sent.map(() => area)
+          : await this.#sendBatch(sent, parameters, call).catch(spread);
       for (const [index, item] of sent.entries()) results.set(item, responses[index]);
     };
     await Promise.all([...new Set(areas.values())].map(sendTo));
@@ -120,13 +157,27 @@ export class Keys {
         const one = results[index];
         this.own.note(at, one, region);
         if (one.code && !(get && one.code === 'not_found')) return errorOf(one);
-        return get ? entryOf(one.record ?? one, exactValues.get(results)?.[index].record) : writtenOf(one, this.#transport.settings.get(keyspaceOf(at))?.n);
+        return get
+          ? entryOf(one.record ?? one, exactValues.get(results)?.[index].record)
+          : writtenOf(one, this.#transport.settings.get(keyspaceOf(at))?.n);
       });
     };
     const keyspaces = [...new Set(items.map(({ at }) => keyspaceOf(at)))];
     const repeat = items[0].get ? undefined : 'counts_again';
     const guard = repeat ? null : this.own.guard;
-    return this.#transport.request({ method: 'POST', path: 'batch', parameters, body: stringify(items), keyspaces, repeat, read, guard }, call);
+    return this.#transport.request(
+      {
+        method: 'POST',
+        path: 'batch',
+        parameters,
+        body: stringify(items),
+        keyspaces,
+        repeat,
+        read,
+        guard,
+      },
+      call,
+    );
   }
 
   async #writeInSession(write, call) {
@@ -134,7 +185,10 @@ export class Keys {
     const session = await this.#sessionFor(at, call);
     const last = session.numbers.get(at) ?? 0;
     try {
-      const written = await this.#sendNumbered({ ...write, headers: { ...headers, 'shoal-session': `${session.name}:${last + 1}` } }, call);
+      const written = await this.#sendNumbered(
+        { ...write, headers: { ...headers, 'shoal-session': `${session.name}:${last + 1}` } },
+        call,
+      );
       // A crowded key does not record the number.
       if (!written.atLeastOnce) session.numbers.set(at, last + 1);
       return written;
@@ -147,11 +201,28 @@ export class Keys {
   async #sessionFor(at, call) {
     const usable = () => {
       const { began, numbers } = this.#session ?? {};
-      return Math.abs(Date.now() - began) < SESSION_MS && numbers.size < SESSION_KEYS_MAX && numbers.get(at) !== null && this.#session;
+      return (
+        Math.abs(Date.now() - began) < SESSION_MS &&
+        numbers.size < SESSION_KEYS_MAX &&
+        numbers.get(at) !== null &&
+        this.#session
+      );
     };
-    const read = (body) => (this.#session = { name: having(body, 'session').session, began: Date.now(), numbers: new Map() });
+    const read = (body) =>
+      (this.#session = {
+        name: having(body, 'session').session,
+        began: Date.now(),
+        numbers: new Map(),
+      });
     // Concurrent calls must agree on one session, because a key remembers only 200.
-    return usable() || this.#transport.turns.take('sessions', call, () => usable() || this.#transport.request({ method: 'POST', path: 'sessions', read }, call));
+    return (
+      usable() ||
+      this.#transport.turns.take(
+        'sessions',
+        call,
+        () => usable() || this.#transport.request({ method: 'POST', path: 'sessions', read }, call),
+      )
+    );
   }
 
   async #sendNumbered(write, call, mayBeStored) {
@@ -165,7 +236,11 @@ export class Keys {
 
   #send(write, call, more) {
     const read = (body, headers) => {
-      this.own.note(write.at, { context: headers.get('shoal-context'), ...body }, headers.get('shoal-region'));
+      this.own.note(
+        write.at,
+        { context: headers.get('shoal-context'), ...body },
+        headers.get('shoal-region'),
+      );
       return writtenOf(body);
     };
     return this.#request({ ...write, ...more, read }, call);
@@ -181,6 +256,10 @@ export class Keys {
   }
 }
 
-const requestOf = ({ at, ...rest }) => ({ ...rest, path: `data/${inPath(at)}`, keyspaces: [keyspaceOf(at)] });
+const requestOf = ({ at, ...rest }) => ({
+  ...rest,
+  path: `data/${inPath(at)}`,
+  keyspaces: [keyspaceOf(at)],
+});
 // A key may lack the numbers of a session, for example after a write with few acks.
 const endsSession = (error) => ['session_expired', 'number_too_early'].includes(error?.code);

@@ -22,8 +22,10 @@ export class OwnWrites {
   // Remembers an acknowledgement, and forgets a context that is lost. No read asks the fallbacks of a sloppy write.
   note(at, { code, fallbacks, context }, region) {
     const isWrite = region && fallbacks === 0 && context;
-    if (isWrite && this.#writes.get(at)?.regions.has(region) === false) this.#evict(this.#writes.get(at));
-    if (isWrite || ['context_lost', 'context_invalid', 'context_mismatch'].includes(code)) this.#writes.delete(at);
+    if (isWrite && this.#writes.get(at)?.regions.has(region) === false)
+      this.#evict(this.#writes.get(at));
+    if (isWrite || ['context_lost', 'context_invalid', 'context_mismatch'].includes(code))
+      this.#writes.delete(at);
     if (!isWrite) return;
 
     const until = performance.now() + KEEP_MS;
@@ -43,8 +45,10 @@ export class OwnWrites {
   }
 
   forget(keyspace) {
-    for (const at of this.#writes.keys()) if (at.startsWith(`${keyspace}/`)) this.#writes.delete(at);
-    for (const [id, write] of this.#forgotten) if (write.keyspace === keyspace) this.#forgotten.delete(id);
+    for (const at of this.#writes.keys())
+      if (at.startsWith(`${keyspace}/`)) this.#writes.delete(at);
+    for (const [id, write] of this.#forgotten)
+      if (write.keyspace === keyspace) this.#forgotten.delete(id);
   }
 
   // Sends a read to a node of `region`, so that it shows the writes or fails with `stale`. A scan has the `prefixes` of its addresses.
@@ -54,7 +58,10 @@ export class OwnWrites {
       if (write.until > now) break;
       this.#evict(write);
     }
-    const doubted = () => [...this.#forgotten].filter(([, { keyspace, regions }]) => request.keyspaces.includes(keyspace) && !regions.has(region));
+    const doubted = () =>
+      [...this.#forgotten].filter(
+        ([, { keyspace, regions }]) => request.keyspaces.includes(keyspace) && !regions.has(region),
+      );
     if (doubted().length === 0 || request.parameters?.level === 'each') {
       if (request.prefixes) await this.#carry(request.prefixes, region, send);
       return send(request);
@@ -67,7 +74,8 @@ export class OwnWrites {
     } catch (error) {
       if (!isTooHigh(error)) throw error;
       for (const [id] of doubted()) this.#forgotten.delete(id);
-      for (const { at, regions } of this.#writes.values()) if (request.keyspaces.includes(keyspaceOf(at))) regions.add(region);
+      for (const { at, regions } of this.#writes.values())
+        if (request.keyspaces.includes(keyspaceOf(at))) regions.add(region);
       throw staleError();
     }
   };
@@ -76,7 +84,11 @@ export class OwnWrites {
     const keyspace = keyspaceOf(at);
     const id = [keyspace, ...[...regions].sort()].join();
     this.#writes.delete(at);
-    this.#forgotten.set(id, { keyspace, regions: new Set(regions), until: Math.max(until, this.#forgotten.get(id)?.until ?? 0) });
+    this.#forgotten.set(id, {
+      keyspace,
+      regions: new Set(regions),
+      until: Math.max(until, this.#forgotten.get(id)?.until ?? 0),
+    });
   }
 
   // Brings the writes whose addresses have one of these prefixes to a region, by reading their keys there with `send`.
@@ -88,8 +100,14 @@ export class OwnWrites {
       const countBefore = missing.length;
       const sent = missing.splice(0, CARRIED_KEYS_MAX);
       const body = stringify(sent.map(({ at, context }) => ({ at, get: true, context })));
-      const read = (results) => sent.map((write, index) => [write, results[index].code && errorOf(results[index])]);
-      for (const [write, error] of await send({ method: 'POST', path: 'batch?level=local', body, read })) {
+      const read = (results) =>
+        sent.map((write, index) => [write, results[index].code && errorOf(results[index])]);
+      for (const [write, error] of await send({
+        method: 'POST',
+        path: 'batch?level=local',
+        body,
+        read,
+      })) {
         if (error) this.note(write.at, error);
         if (['stale', 'context_lost'].includes(error?.code)) stale.push(write);
         else if (!error?.retryable && error?.code !== 'limit') write.regions.add(region);
@@ -104,6 +122,9 @@ export class OwnWrites {
   #missingIn(region, prefixes) {
     const now = performance.now();
     if ([...this.#until].every(([other, until]) => other === region || until <= now)) return [];
-    return [...this.#writes.values()].filter(({ at, until, regions }) => !regions.has(region) && now < until && prefixes.some((one) => at.startsWith(one)));
+    return [...this.#writes.values()].filter(
+      ({ at, until, regions }) =>
+        !regions.has(region) && now < until && prefixes.some((one) => at.startsWith(one)),
+    );
   }
 }

@@ -49,11 +49,17 @@ export class Queries extends Groups {
   }
 
   async *select(address, fields, options) {
-    yield* rowsOf(this.#querying(address, { ...only(options, FIND), select: fields ?? [] }), options);
+    yield* rowsOf(
+      this.#querying(address, { ...only(options, FIND), select: fields ?? [] }),
+      options,
+    );
   }
 
   async selectPage(address, fields, options) {
-    return this.#fill(this.#querying(address, { ...only(options, FIND), select: fields ?? [] }), options);
+    return this.#fill(
+      this.#querying(address, { ...only(options, FIND), select: fields ?? [] }),
+      options,
+    );
   }
 
   async count(address, options) {
@@ -70,9 +76,16 @@ export class Queries extends Groups {
   async clear(address, options = {}) {
     const { dryRun } = only(options, 'prefix below dryRun w level');
     const keyspace = keyspaceOf(atOf(address));
-    const itemOf = ({ collection, key }) => ({ at: atOf([keyspace, collection, key].filter(Boolean)), ...Operation.delete().document });
+    const itemOf = ({ collection, key }) => ({
+      at: atOf([keyspace, collection, key].filter(Boolean)),
+      ...Operation.delete().document,
+    });
     let count = 0;
-    for await (const { rows, complete } of pagesOf(this.#scanning(address, { ...options, keys: true }), {}, CLEAR_KEYS_MAX)) {
+    for await (const { rows, complete } of pagesOf(
+      this.#scanning(address, { ...options, keys: true }),
+      {},
+      CLEAR_KEYS_MAX,
+    )) {
       if (!complete) throw tooLarge();
       count += rows.length;
       if (!dryRun) await this.#deleteAll(rows.map(itemOf), options);
@@ -83,13 +96,22 @@ export class Queries extends Groups {
   async createIndex(address, fields, options) {
     const { name, across = false, wait, signal } = only(options, 'name across wait');
     const paths = [fields].flat();
-    if (paths.length === 0 || !paths.every(isText)) throw new ShoalError('config', 'invalid paths: name a field, or list some');
+    if (paths.length === 0 || !paths.every(isText))
+      throw new ShoalError('config', 'invalid paths: name a field, or list some');
     const [keyspace, ...rest] = atOf(address).split('/').map(decodeURIComponent);
     const collection = rest.join('/');
-    const path = pathOf('keyspaces', keyspace, 'indexes', name ?? defaultName(collection, paths, across));
+    const path = pathOf(
+      'keyspaces',
+      keyspace,
+      'indexes',
+      name ?? defaultName(collection, paths, across),
+    );
 
     const body = stringify({ paths, across, collection: collection || undefined });
-    let index = await this.#request({ method: 'PUT', path, body, repeat: 'counts_once', read: indexOf }, options);
+    let index = await this.#request(
+      { method: 'PUT', path, body, repeat: 'counts_once', read: indexOf },
+      options,
+    );
     while (wait && !index.ready) {
       await sleep(BUILD_PAUSE_MS, signal);
       index = await this.#request({ path, read: indexOf }, options);
@@ -98,30 +120,68 @@ export class Queries extends Groups {
   }
 
   async indexes(keyspace, options) {
-    return this.#request({ path: pathOf('keyspaces', keyspace, 'indexes'), read: (all) => all.map(indexOf) }, only(options));
+    return this.#request(
+      { path: pathOf('keyspaces', keyspace, 'indexes'), read: (all) => all.map(indexOf) },
+      only(options),
+    );
   }
 
   async dropIndex(keyspace, name, options) {
-    await this.#request({ method: 'DELETE', path: pathOf('keyspaces', keyspace, 'indexes', name), repeat: 'counts_again', read: indexOf }, only(options));
+    await this.#request(
+      {
+        method: 'DELETE',
+        path: pathOf('keyspaces', keyspace, 'indexes', name),
+        repeat: 'counts_again',
+        read: indexOf,
+      },
+      only(options),
+    );
   }
 
   async keyspaces(options) {
-    return this.#request({ path: 'keyspaces', read: (all) => all.map(({ name, ...settings }) => ({ name, settings })) }, only(options));
+    return this.#request(
+      {
+        path: 'keyspaces',
+        read: (all) => all.map(({ name, ...settings }) => ({ name, settings })),
+      },
+      only(options),
+    );
   }
 
   async collections(keyspace, options) {
     const { prefix, below, level } = only(options, 'prefix below level');
-    const scope = { keyspaces: [keyspace], prefixes: [`${atOf([keyspace])}/`], guard: this.#keys.own.guard };
-    const request = { path: pathOf('keyspaces', keyspace, 'collections'), parameters: { prefix, below, level, limit: ROWS_MAX }, ...scope };
+    const scope = {
+      keyspaces: [keyspace],
+      prefixes: [`${atOf([keyspace])}/`],
+      guard: this.#keys.own.guard,
+    };
+    const request = {
+      path: pathOf('keyspaces', keyspace, 'collections'),
+      parameters: { prefix, below, level, limit: ROWS_MAX },
+      ...scope,
+    };
     const pages = [];
-    for await (const page of responses(this.#transport, request, 'collections', options)) pages.push(page);
+    for await (const page of responses(this.#transport, request, 'collections', options))
+      pages.push(page);
     const weak = pages.some(({ complete }) => !complete);
-    return pages.flatMap((page) => page.collections).map(({ collection, keys, bytes }) => ({ name: decodeName(collection), keysCount: keys, bytesCount: bytes, weak }));
+    return pages
+      .flatMap((page) => page.collections)
+      .map(({ collection, keys, bytes }) => ({
+        name: decodeName(collection),
+        keysCount: keys,
+        bytesCount: bytes,
+        weak,
+      }));
   }
 
   async createKeyspace(name, options) {
     const { signal, timeoutMs, ttlMax, noDictionary, ...settings } = options ?? {};
-    await this.#changeKeyspace('PUT', name, stringify({ ttl_max: ttlMax, no_dictionary: noDictionary, ...settings }), options);
+    await this.#changeKeyspace(
+      'PUT',
+      name,
+      stringify({ ttl_max: ttlMax, no_dictionary: noDictionary, ...settings }),
+      options,
+    );
   }
 
   async dropKeyspace(name, options) {
@@ -129,7 +189,16 @@ export class Queries extends Groups {
   }
 
   async #changeKeyspace(method, name, body, options) {
-    await this.#request({ method, path: pathOf('keyspaces', name), body, repeat: 'counts_again', read: (body) => having(body, 'layout') }, options);
+    await this.#request(
+      {
+        method,
+        path: pathOf('keyspaces', name),
+        body,
+        repeat: 'counts_again',
+        read: (body) => having(body, 'layout'),
+      },
+      options,
+    );
     this.#transport.settings.delete(name);
     this.#keys.own.forget(atOf([name]));
   }
@@ -141,9 +210,18 @@ export class Queries extends Groups {
   #scanning(address, options) {
     const at = atOf(address);
     const { prefix, from, to, reverse, keys } = options;
-    if (![prefix, from, to].every((bound) => bound == null || isText(bound))) throw new ShoalError('config', '`prefix`, `from` and `to` must be text');
+    if (![prefix, from, to].every((bound) => bound == null || isText(bound)))
+      throw new ShoalError('config', '`prefix`, `from` and `to` must be text');
     const request = { path: `data/${inPath(at)}/`, read: (page) => having(page, 'rows') };
-    return { convert: entryOf, ask: (paging) => this.#list(at, { ...request, parameters: { prefix, from, to, reverse, keys, ...paging } }, options) };
+    return {
+      convert: entryOf,
+      ask: (paging) =>
+        this.#list(
+          at,
+          { ...request, parameters: { prefix, from, to, reverse, keys, ...paging } },
+          options,
+        ),
+    };
   }
 
   #querying(address, options) {
@@ -155,7 +233,17 @@ export class Queries extends Groups {
       if (!having(page, 'complete').complete) throw tooLarge();
       return page;
     };
-    const ask = (paging) => this.#list(at, { method: 'POST', path: `query/${inPath(at)}`, body: stringify({ ...query, ...paging }), read }, options);
+    const ask = (paging) =>
+      this.#list(
+        at,
+        {
+          method: 'POST',
+          path: `query/${inPath(at)}`,
+          body: stringify({ ...query, ...paging }),
+          read,
+        },
+        options,
+      );
     return { convert: query.select ? projectionOf : documentOf, ask, query };
   }
 
@@ -163,16 +251,33 @@ export class Queries extends Groups {
   #list(at, request, { level, below, ...options }) {
     const prefixes = (below ? ['/', '%3A', '%2F'] : ['/']).map((separator) => at + separator);
     const { guard } = this.#keys.own;
-    return this.#request({ ...request, parameters: { ...request.parameters, level, below: below || null }, keyspaces: [keyspaceOf(at)], prefixes, guard }, options);
+    return this.#request(
+      {
+        ...request,
+        parameters: { ...request.parameters, level, below: below || null },
+        keyspaces: [keyspaceOf(at)],
+        prefixes,
+        guard,
+      },
+      options,
+    );
   }
 
   // Joins responses until the limit is reached. Begins no request after the timeout.
   async #fill(source, options = {}) {
     const call = this.#transport.begin(options);
     const all = { rows: [], cursor: null, complete: true, index: null, examined: 0 };
-    for await (const { rows, cursor = null, complete, index = null, examined = 0 } of pagesOf(source, { ...options, limit: options.limit ?? PAGE_ROWS })) {
+    for await (const { rows, cursor = null, complete, index = null, examined = 0 } of pagesOf(
+      source,
+      { ...options, limit: options.limit ?? PAGE_ROWS },
+    )) {
       all.rows.push(...rows);
-      Object.assign(all, { cursor, complete: all.complete && complete, index, examined: all.examined + examined });
+      Object.assign(all, {
+        cursor,
+        complete: all.complete && complete,
+        index,
+        examined: all.examined + examined,
+      });
       if (call.leftMs <= 0) break;
     }
     return all;
@@ -180,11 +285,12 @@ export class Queries extends Groups {
 
   // Repeats the deletes that a node has told to wait, until none has succeeded for the timeout.
   async #deleteAll(items, { w, level, ...options }) {
-    for (let patience = this.#transport.begin(options); items.length > 0; ) {
+    for (let patience = this.#transport.begin(options); items.length > 0;) {
       const results = await this.#keys.batch(items, { w, level }, this.#transport.begin(options));
       const errors = results.filter((result) => result instanceof ShoalError);
       if (errors.length < items.length) patience = this.#transport.begin(options);
-      for (const error of errors) if (error.problem?.retry_after_ms === undefined || patience.leftMs <= 0) throw error;
+      for (const error of errors)
+        if (error.problem?.retry_after_ms === undefined || patience.leftMs <= 0) throw error;
 
       items = items.filter((_, index) => results[index] instanceof ShoalError);
       // The node names the time for one item, and the next request has many.
@@ -194,11 +300,15 @@ export class Queries extends Groups {
 }
 
 async function* pagesOf({ ask, convert }, { limit, cursor } = {}, rowsMax = ROWS_MAX) {
-  if (limit != null && !(Number.isInteger(limit) && limit > 0)) throw new ShoalError('config', `invalid limit ${limit}: it must be a positive integer`);
+  if (limit != null && !(Number.isInteger(limit) && limit > 0))
+    throw new ShoalError('config', `invalid limit ${limit}: it must be a positive integer`);
   let left = limit ?? Infinity;
   do {
     const page = await ask({ limit: Math.min(left, rowsMax), cursor: cursor || undefined });
-    yield { ...page, rows: page.rows.map((row, index) => convert(row, exactValues.get(page)?.rows[index])) };
+    yield {
+      ...page,
+      rows: page.rows.map((row, index) => convert(row, exactValues.get(page)?.rows[index])),
+    };
     left -= page.rows.length;
     cursor = page.cursor;
   } while (cursor && left > 0);
@@ -222,7 +332,11 @@ function indexOf(index) {
 function defaultName(collection, paths, across) {
   const name = [collection, ...paths, across && 'across'].filter(Boolean).join('-');
   const valid = name.replace(/[^\w.-]/g, '').slice(0, 55);
-  return valid === name ? name : `${valid}_${crc32(collection + name).toString(16).padStart(8, 0)}`;
+  return valid === name
+    ? name
+    : `${valid}_${crc32(collection + name)
+        .toString(16)
+        .padStart(8, 0)}`;
 }
 
 function crc32(text) {

@@ -35,7 +35,8 @@ export class ServerRoutes {
   #checkAt = 0;
 
   constructor(transport, nodes, { region, failover = true }) {
-    if (region != null && !/^[a-z0-9_-]{1,64}$/.test(region)) throw new ShoalError('config', `invalid region ${region}: use 1 to 64 of a-z 0-9 _ -`);
+    if (region != null && !/^[a-z0-9_-]{1,64}$/.test(region))
+      throw new ShoalError('config', `invalid region ${region}: use 1 to 64 of a-z 0-9 _ -`);
     this.urls = urlsOf(nodes);
     this.#transport = transport;
     // Other URLs than shoal:// may be proxies, which the client must not pass.
@@ -82,17 +83,30 @@ export class ServerRoutes {
 
   #choose(keyspaces, failed) {
     const all = keyspaces.map((name) => this.#transport.settings.get(name) ?? {});
-    const areas = this.#areNamed ? all.map((settings) => this.#allowed(settings)).filter(Boolean) : [];
-    const usable = [...this.#order].filter((node) => areas.every((area) => area.includes(this.regionOf(node))));
+    const areas = this.#areNamed
+      ? all.map((settings) => this.#allowed(settings)).filter(Boolean)
+      : [];
+    const usable = [...this.#order].filter((node) =>
+      areas.every((area) => area.includes(this.regionOf(node))),
+    );
     if (usable.length === 0) {
       const wanted = areas.map((area) => area.join(' or ')).join(', and in ');
-      throw new ShoalError(this.#knowsAll() ? 'wrong_region' : 'offline', `none of the client's URLs leads to a node in ${wanted}`);
+      throw new ShoalError(
+        this.#knowsAll() ? 'wrong_region' : 'offline',
+        `none of the client's URLs leads to a node in ${wanted}`,
+      );
     }
 
     return cheapest(usable, (node) => {
       const region = this.regionOf(node);
       const rounds = Math.floor(countOf(region, failed.map(this.regionOf)) / FAILURES_MAX);
-      return [countOf(node, failed), rounds, !all[0]?.regions?.includes(region), this.#isLeft(region), [...this.#ranking, region].indexOf(region)];
+      return [
+        countOf(node, failed),
+        rounds,
+        !all[0]?.regions?.includes(region),
+        this.#isLeft(region),
+        [...this.#ranking, region].indexOf(region),
+      ];
     });
   }
 
@@ -100,7 +114,8 @@ export class ServerRoutes {
   #allowed({ regions = [], confined, consistent }) {
     const { region, failover } = this.#options;
     if (!failover && !consistent) {
-      if (region && this.#knowsAll() && !this.#reaches([region])) throw new ShoalError('config', `none of the client's URLs leads to the region ${region}`);
+      if (region && this.#knowsAll() && !this.#reaches([region]))
+        throw new ShoalError('config', `none of the client's URLs leads to the region ${region}`);
       const home = this.#ranking.find((one) => regions.includes(one));
       if (home) return [home];
     }
@@ -110,7 +125,8 @@ export class ServerRoutes {
   // Learns the regions of the nodes and of keyspaces, before any of their data is sent.
   async #learn(keyspaces, call) {
     const transport = this.#transport;
-    if (keyspaces[0] && this.#areNamed === undefined) await transport.settingsOf(keyspaces[0], call);
+    if (keyspaces[0] && this.#areNamed === undefined)
+      await transport.settingsOf(keyspaces[0], call);
     if (!this.#areNamed) return;
 
     const isDue = () => this.#checkAt <= performance.now();
@@ -118,15 +134,20 @@ export class ServerRoutes {
     for (const name of keyspaces) {
       const { confined, regions } = await transport.settingsOf(name, call);
       const isMissing = () => confined && this.#options.mayFindNodes && !this.#reaches(regions);
-      if (isMissing()) await transport.turns.take('urls', call, () => isMissing() && this.#findNodes(name, call));
+      if (isMissing())
+        await transport.turns.take('urls', call, () => isMissing() && this.#findNodes(name, call));
     }
   }
 
   // Delays the return to each region in which no node is ready, and measures new nodes. Only the first measurement is waited for.
   async #check(call) {
     for (const region of [...this.#leftUntil.keys()].filter(this.#isLeft)) {
-      const asked = this.urls.filter((node) => this.regionOf(node) === region).map((node) => this.#ask(node, 'readyz'));
-      Promise.all(asked).then((responses) => responses.some((one) => one?.ok) || this.#leave(region));
+      const asked = this.urls
+        .filter((node) => this.regionOf(node) === region)
+        .map((node) => this.#ask(node, 'readyz'));
+      Promise.all(asked).then(
+        (responses) => responses.some((one) => one?.ok) || this.#leave(region),
+      );
     }
     await this.#measureAll(call, this.#checkAt ? 0 : MEASURE_MS);
     this.#checkAt = performance.now() + CHECK_MS;
@@ -135,7 +156,10 @@ export class ServerRoutes {
   // Adds the nodes of a confined keyspace. Other nodes name them when they refuse a listing, which carries no data.
   async #findNodes(keyspace, call) {
     const listing = { method: 'GET', path: `data/${encodeURIComponent(keyspace)}/?limit=1` };
-    const hosts = await this.#transport.request(listing, call).then(() => [], (error) => error?.problem?.addresses ?? []);
+    const hosts = await this.#transport.request(listing, call).then(
+      () => [],
+      (error) => error?.problem?.addresses ?? [],
+    );
     this.urls = [...new Set([...this.urls, ...originsOf(hosts.map((host) => `shoal://${host}`))])];
     this.#order = new Set([...this.#order, ...this.urls]);
     await this.#measureAll(call, MEASURE_MS);
@@ -143,13 +167,19 @@ export class ServerRoutes {
 
   // Measures the nodes that have never responded, and orders the regions. Without failover, a new one comes last.
   async #measureAll(call, waitMs) {
-    const pending = Promise.all(this.urls.filter((node) => !this.#measured.has(node)).map((node) => this.#measure(node)));
-    await call.wait('the nodes', () => pending, Math.min(waitMs, call.leftMs / 2)).catch(() => call.signal?.throwIfAborted());
+    const pending = Promise.all(
+      this.urls.filter((node) => !this.#measured.has(node)).map((node) => this.#measure(node)),
+    );
+    await call
+      .wait('the nodes', () => pending, Math.min(waitMs, call.leftMs / 2))
+      .catch(() => call.signal?.throwIfAborted());
 
     const measured = this.urls.flatMap((node) => this.#measured.get(node) ?? []);
     const nearMs = Math.min(...measured.map(({ ms }) => ms)) + MARGIN_MS;
     measured.sort((one, other) => Math.max(one.ms, nearMs) - Math.max(other.ms, nearMs));
-    const kept = this.#ranking.filter((region) => region === this.#options.region || !this.#options.failover);
+    const kept = this.#ranking.filter(
+      (region) => region === this.#options.region || !this.#options.failover,
+    );
     this.#ranking = [...new Set([...kept, ...measured.map(({ region }) => region)])];
   }
 
@@ -163,7 +193,11 @@ export class ServerRoutes {
     }
   }
 
-  #ask = (node, path) => this.#transport.exchange(new URL(`${node}/${path}`), {}, new Call(MEASURE_MS)).then(({ response }) => response, () => {});
+  #ask = (node, path) =>
+    this.#transport.exchange(new URL(`${node}/${path}`), {}, new Call(MEASURE_MS)).then(
+      ({ response }) => response,
+      () => {},
+    );
   #demote = (node) => this.#order.delete(node) && this.#order.add(node);
   #leave = (region) => this.#leftUntil.set(region, performance.now() + RETURN_MS);
   #isLeft = (region) => performance.now() < this.#leftUntil.get(region);
@@ -174,10 +208,16 @@ export class ServerRoutes {
 function urlsOf(nodes) {
   try {
     const texts = [nodes].flat().map((one) => `${one}`.trim());
-    const urls = texts.flatMap((text) => (text.startsWith('shoal://') ? originsOf(text) : text.split(','))).map((text) => new URL(text).href);
-    if (urls[0] && urls.every((url) => /^https?:[^?#@]+$/.test(url))) return [...new Set(urls.map((url) => url.replace(/\/$/, '')))];
+    const urls = texts
+      .flatMap((text) => (text.startsWith('shoal://') ? originsOf(text) : text.split(',')))
+      .map((text) => new URL(text).href);
+    if (urls[0] && urls.every((url) => /^https?:[^?#@]+$/.test(url)))
+      return [...new Set(urls.map((url) => url.replace(/\/$/, '')))];
   } catch {
     // A text is no URL.
   }
-  throw new ShoalError('config', `invalid nodes \`${nodes}\`: give one shoal:// URL, or some of the form http://HOST:PORT or https://HOST:PORT`);
+  throw new ShoalError(
+    'config',
+    `invalid nodes \`${nodes}\`: give one shoal:// URL, or some of the form http://HOST:PORT or https://HOST:PORT`,
+  );
 }

@@ -3,14 +3,17 @@
 import { binary } from '../values/json.js';
 
 const bytesOf = (text) => new TextEncoder().encode(text);
-const base64url = (bytes) => btoa(binary(bytes)).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+const base64url = (bytes) =>
+  btoa(binary(bytes)).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
 const encode = (part) => base64url(bytesOf(JSON.stringify(part)));
 
 export function grant(texts, ...names) {
   return texts.reduce((before, text, at) => {
     const name = names[at - 1];
     if (typeof name !== 'string' || !/^[^:/*]+$/.test(name)) {
-      throw new TypeError(`invalid name in a grant: ${JSON.stringify(name)}; expected a text without ":", "/" and "*"`);
+      throw new TypeError(
+        `invalid name in a grant: ${JSON.stringify(name)}; expected a text without ":", "/" and "*"`,
+      );
     }
     return before + encodeURIComponent(name) + text;
   });

@@ -5,7 +5,15 @@
 
 import { ShoalError } from '../errors.js';
 import { Call, onAbort, sleep } from '../http/call.js';
-import { errorOf, keyspaceOf, mayGoOn, pauseAfter, readResponse, unreachable, urlOf } from '../http/transport.js';
+import {
+  errorOf,
+  keyspaceOf,
+  mayGoOn,
+  pauseAfter,
+  readResponse,
+  unreachable,
+  urlOf,
+} from '../http/transport.js';
 import { parseWithDigits } from '../values/digits.js';
 import { isText } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
@@ -18,9 +26,14 @@ const PROVEN_MS = 40_000;
 
 export async function* watch(transport, at, { position, below, initial, signal, timeoutMs }) {
   position ??= '';
-  if (!isText(position) || /[^!-~]/.test(position.trim())) throw new ShoalError('config', 'invalid position: it must be the `position` of a change');
+  if (!isText(position) || /[^!-~]/.test(position.trim()))
+    throw new ShoalError('config', 'invalid position: it must be the `position` of a change');
   const { ms } = transport.begin({ signal, timeoutMs });
-  const request = { path: `data/${inPath(at)}/`, parameters: { below: below || null, initial: initial ? null : initial }, keyspaces: [keyspaceOf(at)] };
+  const request = {
+    path: `data/${inPath(at)}/`,
+    parameters: { below: below || null, initial: initial ? null : initial },
+    keyspaces: [keyspaceOf(at)],
+  };
 
   const stop = new AbortController();
   const forgets = [signal, transport.closed].map((one) => onAbort(one, () => stop.abort()));
@@ -55,14 +68,20 @@ async function* follow(transport, request, position, begin) {
     if (stream.hasOpened && error?.code === 'unauthenticated') error = undefined;
 
     // Every stream ends after a while, so that is no failure yet.
-    const hasWorked = error?.problem ? stream.ageMs > PROVEN_MS : stream.hasDelivered || stream.ageMs > SILENCE_MS;
+    const hasWorked = error?.problem
+      ? stream.ageMs > PROVEN_MS
+      : stream.hasDelivered || stream.ageMs > SILENCE_MS;
     if (hasWorked) routes.served(node, failed.splice(0));
     if (hasWorked && !error) continue;
 
     error ??= new ShoalError('offline', 'the stream has ended');
     if (failed.push(node) === 1) patience = begin();
     const mayFitElsewhere = error.code === 'limit' && failed.length < route.count;
-    if (!(mayFitElsewhere || mayGoOn(error, failed, route)) || (failed.length > route.count && patience.leftMs <= 0)) throw error;
+    if (
+      !(mayFitElsewhere || mayGoOn(error, failed, route)) ||
+      (failed.length > route.count && patience.leftMs <= 0)
+    )
+      throw error;
     routes.failed(node, error, request);
     await sleep(pauseAfter(error, failed, route), patience.signal);
   }
@@ -82,22 +101,35 @@ class Stream {
   }
 
   async *changes(transport, url, call) {
-    const headers = await transport.headersOf({ headers: { accept: 'text/event-stream', 'last-event-id': this.position || null } }, call);
-    const receive = (work) => call.wait(url.host, () => work().catch((cause) => Promise.reject(unreachable(url, cause))), SILENCE_MS);
+    const headers = await transport.headersOf(
+      { headers: { accept: 'text/event-stream', 'last-event-id': this.position || null } },
+      call,
+    );
+    const receive = (work) =>
+      call.wait(
+        url.host,
+        () => work().catch((cause) => Promise.reject(unreachable(url, cause))),
+        SILENCE_MS,
+      );
     const stop = new AbortController();
     const forget = onAbort(call.signal, () => stop.abort());
     try {
-      const response = await receive(async () => transport.fetch(url, { headers, signal: stop.signal }));
+      const response = await receive(async () =>
+        transport.fetch(url, { headers, signal: stop.signal }),
+      );
       if (!response.headers.get('content-type')?.startsWith('text/event-stream')) {
         readResponse(url, response, await receive(() => response.text()), { read() {} });
-        throw new ShoalError('bad_request', `${url.pathname} is neither a collection nor a keyspace`);
+        throw new ShoalError(
+          'bad_request',
+          `${url.pathname} is neither a collection nor a keyspace`,
+        );
       }
 
       this.hasOpened = true;
       const reader = response.body.getReader();
       const decoder = new TextDecoder();
       const openedAt = performance.now();
-      for (let chunk; !(chunk = await receive(() => reader.read())).done; ) {
+      for (let chunk; !(chunk = await receive(() => reader.read())).done;) {
         this.ageMs = performance.now() - openedAt;
         for (const change of this.#read(decoder.decode(chunk.value, { stream: true }))) {
           call.signal.throwIfAborted();
@@ -135,6 +167,8 @@ function entryIn(event, data) {
     if (event === 'error') throw errorOf(record);
     return new Entry(record, exactValues.get(record));
   } catch (error) {
-    throw error instanceof ShoalError ? error : new ShoalError('protocol', `the stream has a malformed event: ${error.message}`);
+    throw error instanceof ShoalError
+      ? error
+      : new ShoalError('protocol', `the stream has a malformed event: ${error.message}`);
   }
 }

@@ -30,20 +30,44 @@ export const memberAt = (exact, path) => path.reduce((value, name) => value?.[na
 // Returns the exact values with long numbers at a path of a view, the shown one first.
 export const exactAt = (view = [], path) =>
   view.flatMap(({ type, value }) => {
-    if (type === 'map') return path.length > 0 && Object.hasOwn(value, path[0]) ? exactAt(value[path[0]], path.slice(1)) : [];
-    return exactValues.get(value)?.map((one) => memberAt(one, path)).reverse() ?? [];
+    if (type === 'map')
+      return path.length > 0 && Object.hasOwn(value, path[0])
+        ? exactAt(value[path[0]], path.slice(1))
+        : [];
+    return (
+      exactValues
+        .get(value)
+        ?.map((one) => memberAt(one, path))
+        .reverse() ?? []
+    );
   });
 
 // Returns a JSON text in which the unchanged numbers have their digits from the exact values that were `read`.
 export function withDigits(text, read) {
   const stored = {};
-  mapLeaves(read, (one, names) => isText(one) && one.startsWith(MARK) && (stored[names + parse(one.slice(MARK.length))] ??= []).push(one));
+  mapLeaves(
+    read,
+    (one, names) =>
+      isText(one) &&
+      one.startsWith(MARK) &&
+      (stored[names + parse(one.slice(MARK.length))] ??= []).push(one),
+  );
   if (Object.keys(stored).length === 0) return text;
-  return stringify(mapLeaves(parse(text), (one, names) => (typeof one === 'number' && stored[names + one]?.shift()) || one));
+  return stringify(
+    mapLeaves(
+      parse(text),
+      (one, names) => (typeof one === 'number' && stored[names + one]?.shift()) || one,
+    ),
+  );
 }
 
 function mapLeaves(value, change, names = '') {
   if (Array.isArray(value)) return value.map((one) => mapLeaves(one, change, names));
   if (!isObject(value)) return change(value, names);
-  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, mapLeaves(one, change, names + JSON.stringify(name))]));
+  return Object.fromEntries(
+    Object.entries(value).map(([name, one]) => [
+      name,
+      mapLeaves(one, change, names + JSON.stringify(name)),
+    ]),
+  );
 }

@@ -12,21 +12,28 @@ const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 export function parse(text) {
   const rounded = JSON.parse(text);
   if (!/(^|[-,:[\s])\d{16}/.test(text)) return rounded;
-  const marked = text.replace(TOKEN, (token) => (/^-?\d{16,300}$/.test(token) ? `"${MARK}${token}"` : token));
-  return JSON.parse(marked, (_, value) => (isText(value) && value.startsWith(MARK) ? number(value.slice(MARK.length)) : value));
+  const marked = text.replace(TOKEN, (token) =>
+    /^-?\d{16,300}$/.test(token) ? `"${MARK}${token}"` : token,
+  );
+  return JSON.parse(marked, (_, value) =>
+    isText(value) && value.startsWith(MARK) ? number(value.slice(MARK.length)) : value,
+  );
 }
 
 // Matches each text that has a number which a double may not keep.
 export const LONG_NUMBER = /(^|[-,:[\s])([\d.]{16}|[\d.]+e[+-]?\d{3})/i;
 
 // Reads a valid text for queries. Each number stays a marked string.
-export const parseExact = (text) => JSON.parse(text.replace(TOKEN, (token) => (token[0] === '"' ? token : `"${MARK}${token}"`)));
+export const parseExact = (text) =>
+  JSON.parse(text.replace(TOKEN, (token) => (token[0] === '"' ? token : `"${MARK}${token}"`)));
 
 // A large `number` gets an exponent, so that it is read as a `number` again.
 export function stringify(value) {
   const mark = (_, value) => {
     if (typeof value === 'bigint') return MARK + value;
-    return Number.isInteger(value) && !Number.isSafeInteger(value) ? MARK + value.toExponential() : value;
+    return Number.isInteger(value) && !Number.isSafeInteger(value)
+      ? MARK + value.toExponential()
+      : value;
   };
   return JSON.stringify(value, mark)?.replace(MARKED, '$1');
 }
@@ -39,7 +46,8 @@ export function flawOf(value, depth = 0) {
   if (typeof value === 'bigint') return /\d{301}/.test(value) ? [] : undefined;
 
   const isList = Array.isArray(value);
-  if (depth > DEPTH_MAX || !(isList ? Object.keys(value).length === value.length : isPlain(value))) return [];
+  if (depth > DEPTH_MAX || !(isList ? Object.keys(value).length === value.length : isPlain(value)))
+    return [];
   for (const name of isList ? value.keys() : Object.keys(value)) {
     const flaw = (isList || value[name] !== undefined) && flawOf(value[name], depth + 1);
     if (flaw) return [name, ...flaw];
@@ -49,12 +57,15 @@ export function flawOf(value, depth = 0) {
 // Throws an error with this code unless the value at `path` is plain JSON.
 export function checkJson(code, value, path = []) {
   const flaw = flawOf(value);
-  if (flaw) throw new ShoalError(code, `\`${[...path, ...flaw].join('.') || 'value'}\` is not plain JSON`);
+  if (flaw)
+    throw new ShoalError(code, `\`${[...path, ...flaw].join('.') || 'value'}\` is not plain JSON`);
 }
 
 // An object without a class or symbols as keys. It may come from another realm, which has its own `Object`.
 const isPlain = (value) =>
-  isObject(value) && !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) && !Object.getOwnPropertySymbols({ ...value })[0];
+  isObject(value) &&
+  !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) &&
+  !Object.getOwnPropertySymbols({ ...value })[0];
 const isConverted = (value) => typeof value.toJSON === 'function';
 
 // Whether a value is written field by field.
@@ -73,10 +84,14 @@ export const isObject = (value) => Object.prototype.toString.call(value) === '[o
 export const binary = (bytes) => bytes.reduce((text, byte) => text + String.fromCharCode(byte), '');
 
 // Returns the bytes of a text in that form. JavaScript's own order is that of UTF-16, which differs from that of nodes.
-export const utf8 = (text) => (/[^\0-\x7f]/.test(text) ? binary(new TextEncoder().encode(text)) : text);
+export const utf8 = (text) =>
+  /[^\0-\x7f]/.test(text) ? binary(new TextEncoder().encode(text)) : text;
 
 // Returns 128 random bits. Pages without https have no `randomUUID`.
-export const randomHex = () => crypto.getRandomValues(new Uint8Array(16)).reduce((text, byte) => text + (256 + byte).toString(16).slice(1), '');
+export const randomHex = () =>
+  crypto
+    .getRandomValues(new Uint8Array(16))
+    .reduce((text, byte) => text + (256 + byte).toString(16).slice(1), '');
 
 // Compares some bytes with a binary string. Returns a negative number, 0 or a positive one.
 export function compareBytes(bytes, start, end, text) {

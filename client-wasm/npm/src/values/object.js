@@ -5,7 +5,17 @@
 // Dates are read only where they can decide something.
 // Invariant: views are those of `protocol/src/object/projection.rs`. `test/object.test.mjs` compares them.
 
-import { LONG_NUMBER, binary, compareBytes, isText, number, parse, parseExact, stringify, textOf } from './json.js';
+import {
+  LONG_NUMBER,
+  binary,
+  compareBytes,
+  isText,
+  number,
+  parse,
+  parseExact,
+  stringify,
+  textOf,
+} from './json.js';
 import { exactValues, order } from './terms.js';
 
 // The numbers of `Conflict`.
@@ -16,7 +26,9 @@ const MARKER = '\0';
 const CONTENT_TYPES = ['application/json', 'application/octet-stream', 'application/msgpack'];
 const NIL = 0xc0;
 // The bytes of the number that follows each MessagePack tag from `NIL` on.
-const WIDTHS = [0, 0, 0, 0, 1, 2, 4, 0, 0, 0, 0, 0, 1, 2, 4, 8, 1, 2, 4, 8, 0, 0, 0, 0, 0, 1, 2, 4, 2, 4, 2, 4];
+const WIDTHS = [
+  0, 0, 0, 0, 1, 2, 4, 0, 0, 0, 0, 0, 1, 2, 4, 8, 1, 2, 4, 8, 0, 0, 0, 0, 0, 1, 2, 4, 2, 4, 2, 4,
+];
 
 // The media types of the values that are bytes.
 export const contentTypes = new WeakMap();
@@ -55,7 +67,14 @@ export function bodyOffset(input, offset) {
 }
 
 // `date` is that of the latest write that shows. Edits before the `cutoff` have expired.
-const placeOf = (isDated, isTop = false, isMarker = false) => ({ isDated, isTop, isMarker, date: 0, cutoff: 0, entries: null });
+const placeOf = (isDated, isTop = false, isMarker = false) => ({
+  isDated,
+  isTop,
+  isMarker,
+  date: 0,
+  cutoff: 0,
+  entries: null,
+});
 
 function body(place, fields) {
   const count = next();
@@ -81,7 +100,9 @@ function body(place, fields) {
 
   for (const date of Object.values(dates)) note(place, date);
   if (!place.isTop && place.entries?.[0]) view = edited(view, place);
-  return place.isTop && !place.hasFields ? view : view.sort((a, b) => Number(BigInt(dates[a.type]) - BigInt(dates[b.type])));
+  return place.isTop && !place.hasFields
+    ? view
+    : view.sort((a, b) => Number(BigInt(dates[a.type]) - BigInt(dates[b.type])));
 }
 
 function note(place, date) {
@@ -121,7 +142,11 @@ const VALUES = {
     const elements = new Set();
     place.added = [];
     for (let count = next(); count > 0; count--) {
-      const element = isString(bytes[at]) ? text() : isBinary(bytes[at]) ? bytes.slice(span(), at) : number(integer());
+      const element = isString(bytes[at])
+        ? text()
+        : isBinary(bytes[at])
+          ? bytes.slice(span(), at)
+          : number(integer());
       if (place.entries) {
         const dots = datedDots();
         if (dots.at(-1) >> 144n < place.cutoff) continue;
@@ -157,7 +182,11 @@ const VALUES = {
       const isMarker = isTop && compareBytes(bytes, start, at, MARKER) === 0;
       if (fields && !isMarker) {
         let side;
-        while (wanted < fields.length && (side = compareBytes(bytes, start, at, fields[wanted])) > 0) wanted++;
+        while (
+          wanted < fields.length &&
+          (side = compareBytes(bytes, start, at, fields[wanted])) > 0
+        )
+          wanted++;
         if (wanted === fields.length) break;
         if (side < 0) {
           skip(1);
@@ -174,7 +203,9 @@ const VALUES = {
         shows = marker = value[0];
         continue;
       }
-      name === '__proto__' ? Object.defineProperty(live, name, { value, enumerable: true }) : (live[name] = value);
+      name === '__proto__'
+        ? Object.defineProperty(live, name, { value, enumerable: true })
+        : (live[name] = value);
       shows ||= !isTop || conflict !== DELETE_WINS;
     }
     if (shows) return live;
@@ -197,19 +228,32 @@ function entry(needsDate) {
 
 // An emptied value has that time as its bytes.
 const expiredAt = ({ type, expiry, start, end }) =>
-  expiry || (type === '~' && end - start === 8 ? bytes.subarray(start, end).reduce((value, byte) => value * 256 + byte) : 0);
+  expiry ||
+  (type === '~' && end - start === 8
+    ? bytes.subarray(start, end).reduce((value, byte) => value * 256 + byte)
+    : 0);
 
 // Returns dots in the order of their dates, each as one number: date, actor and count, with 64 bits each.
-const datedDots = () => Array.from({ length: next() / 3 }, () => (integer() << 64n) | integer() | (integer() << 128n)).sort(order);
+const datedDots = () =>
+  Array.from(
+    { length: next() / 3 },
+    () => (integer() << 64n) | integer() | (integer() << 128n),
+  ).sort(order);
 
 // Of equal values, the top level shows the first, and a field the last.
 const distinct = (entries, isTop) =>
-  entries.filter((one, index) => !entries.some((other, at) => (isTop ? at < index : at > index) && isSame(one, other)));
+  entries.filter(
+    (one, index) =>
+      !entries.some((other, at) => (isTop ? at < index : at > index) && isSame(one, other)),
+  );
 
 function isSame(a, b) {
   if (a.type !== b.type || a.expiry !== b.expiry) return false;
   if (a.json || b.json) return jsonOf(a) === jsonOf(b);
-  return a.end - a.start === b.end - b.start && bytes.subarray(a.start, a.end).every((byte, offset) => byte === bytes[b.start + offset]);
+  return (
+    a.end - a.start === b.end - b.start &&
+    bytes.subarray(a.start, a.end).every((byte, offset) => byte === bytes[b.start + offset])
+  );
 }
 
 // Only an edited entry has its own `json`.
@@ -217,8 +261,14 @@ const jsonOf = ({ json, start, end }) => json ?? textOf(bytes, start, end);
 
 function valuesOf(entries) {
   let isLong;
-  const values = entries.map((one) => valueOf(one, (text) => ((isLong ||= LONG_NUMBER.test(text)), parse(text))));
-  if (isLong) exactValues.set(values, entries.map((one) => valueOf(one, (text) => (JSON.parse(text), parseExact(text)))));
+  const values = entries.map((one) =>
+    valueOf(one, (text) => ((isLong ||= LONG_NUMBER.test(text)), parse(text))),
+  );
+  if (isLong)
+    exactValues.set(
+      values,
+      entries.map((one) => valueOf(one, (text) => (JSON.parse(text), parseExact(text)))),
+    );
   return values;
 }
 
@@ -234,14 +284,19 @@ function valueOf(one, read) {
 // Applies the edits of a field to each value that is their base (`protocol/src/object/edits.rs`).
 function edited(view, { entries, sum, added, removed }) {
   const [register] = view;
-  const appended = added?.sort(([a], [b]) => order(a, b)).map(([, element]) => encoded(element)) ?? [];
+  const appended =
+    added?.sort(([a], [b]) => order(a, b)).map(([, element]) => encoded(element)) ?? [];
   const fits = (value) => (isText(value) ? !/\p{Cs}/u.test(value) : saturated(value) === value);
   entries.forEach((one, index) => {
     const base = register.value[index];
     const type = editedAs(base);
     if (!type || (type === 'set' ? (added ?? removed) : sum) === undefined) return;
     // `1.0` is not an integer, and nodes look only at the first bytes for the type.
-    if (![base].flat().every(fits) || /^\s{64}|[.e]/i.test(jsonOf(one).replace(/"([^"\\]|\\.)*"/g, ''))) return;
+    if (
+      ![base].flat().every(fits) ||
+      /^\s{64}|[.e]/i.test(jsonOf(one).replace(/"([^"\\]|\\.)*"/g, ''))
+    )
+      return;
     if (type === 'set') {
       const kept = base.filter((element) => !removed?.has(element));
       const present = new Set(kept);
@@ -255,11 +310,14 @@ function edited(view, { entries, sum, added, removed }) {
 
 // Returns the type whose operations edit a written value in a field, if there is one.
 export const editedAs = (value) =>
-  isInteger(value) ? 'counter' : Array.isArray(value) && value.every((one) => isText(one) || isInteger(one)) && 'set';
+  isInteger(value)
+    ? 'counter'
+    : Array.isArray(value) && value.every((one) => isText(one) || isInteger(one)) && 'set';
 const isInteger = (value) => typeof value === 'bigint' || Number.isSafeInteger(value);
 
 // Returns a value or an element as JSON. Bytes can get `more` members.
-export const encoded = (one, more) => (one instanceof Uint8Array ? { base64: btoa(binary(one)), ...more } : one);
+export const encoded = (one, more) =>
+  one instanceof Uint8Array ? { base64: btoa(binary(one)), ...more } : one;
 
 const LIMIT = 2n ** 63n;
 const saturated = (sum) => number(sum >= LIMIT ? LIMIT - 1n : sum < -LIMIT ? -LIMIT : sum);
@@ -282,7 +340,9 @@ function integer() {
   const tag = bytes[at++];
   const width = WIDTHS[tag - NIL];
   if (!width) return BigInt((tag << 24) >> 24);
-  const value = bytes.subarray(at, (at += width)).reduce((value, byte) => (value << 8n) | BigInt(byte), 0n);
+  const value = bytes
+    .subarray(at, (at += width))
+    .reduce((value, byte) => (value << 8n) | BigInt(byte), 0n);
   return tag < 0xd0 ? value : BigInt.asIntN(8 * width, value);
 }
 

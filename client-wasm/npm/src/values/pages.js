@@ -6,7 +6,8 @@
 import { compareBytes, textOf, utf8 } from './json.js';
 
 const HEAD_BYTES = 12;
-const length = (bytes, at) => (bytes[at] | (bytes[at + 1] << 8) | (bytes[at + 2] << 16) | (bytes[at + 3] << 24)) >>> 0;
+const length = (bytes, at) =>
+  (bytes[at] | (bytes[at + 1] << 8) | (bytes[at + 2] << 16) | (bytes[at + 3] << 24)) >>> 0;
 
 // Returns the number of leading items for which `isBefore` holds.
 export function bisect(items, isBefore) {
@@ -22,7 +23,7 @@ export function bisect(items, isBefore) {
 
 // Calls `visit` with the offsets of each row's key, object and proofs, until it returns something. Returns that.
 function walk(bytes, visit) {
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const start = at + HEAD_BYTES + length(bytes, at);
     const end = start + length(bytes, at + 4);
     const found = visit(at + HEAD_BYTES, start, end);
@@ -53,7 +54,14 @@ export function rowCount(page) {
 export function findRow(pages, key) {
   const sought = utf8(key);
   const bytes = pages[bisect(pages, (page) => page[0] <= sought) - 1]?.[1];
-  return bytes && walk(bytes, (at, start, end) => compareBytes(bytes, at, start, sought) === 0 && { key, bytes, start, end });
+  return (
+    bytes &&
+    walk(
+      bytes,
+      (at, start, end) =>
+        compareBytes(bytes, at, start, sought) === 0 && { key, bytes, start, end },
+    )
+  );
 }
 
 // Applies changed pages; one without bytes is removed. Returns the new list, and the pages that have left and entered it.
@@ -71,7 +79,7 @@ export function withPages(pages, changed) {
       }
       left.push(...all.splice(at, 1));
     }
-    if (bytes) all.splice(at, 0, page), entered.push(page);
+    if (bytes) (all.splice(at, 0, page), entered.push(page));
   }
   return [all, left, entered];
 }

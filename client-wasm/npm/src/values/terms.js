@@ -21,7 +21,9 @@ export function termOf(value) {
 
 // Returns the sign, DIGITS and e of a number 0.DIGITS × 10^e, which may be marked. Zero has no digits.
 export function decimalOf(number) {
-  const [, sign, whole, fraction, power] = /(-?)(\d*)\.?(\d*)e?(.*)/i.exec(isText(number) ? number.slice(MARK.length) : number);
+  const [, sign, whole, fraction, power] = /(-?)(\d*)\.?(\d*)e?(.*)/i.exec(
+    isText(number) ? number.slice(MARK.length) : number,
+  );
   const digits = /[1-9](.*[1-9])?/.exec(whole + fraction);
   return digits ? [sign, digits[0], +power + whole.length - digits.index] : ['', '', 0];
 }
@@ -36,11 +38,14 @@ function numberTerm(number) {
 }
 
 // Returns the part of a term by which it sorts rows. A number keeps its last byte.
-export const sortKey = (term) => term.slice(0, 1 + SORTED_BYTES_MAX) + (term[0] === '\x03' ? term.slice(1 + SORTED_BYTES_MAX).slice(-1) : '');
+export const sortKey = (term) =>
+  term.slice(0, 1 + SORTED_BYTES_MAX) +
+  (term[0] === '\x03' ? term.slice(1 + SORTED_BYTES_MAX).slice(-1) : '');
 
 // Returns a set in the order of nodes: texts, integers, bytes.
 export function inOrder(elements) {
-  const rank = (element) => (isText(element) ? '\0' : '') + (termOf(element) ?? `\xff${binary(element)}`);
+  const rank = (element) =>
+    (isText(element) ? '\0' : '') + (termOf(element) ?? `\xff${binary(element)}`);
   return new Set(elements.sort((a, b) => order(rank(a), rank(b))));
 }
 
@@ -48,14 +53,21 @@ export function inOrder(elements) {
 export function valuesAt(view, path, depth = 0, found = []) {
   const isEnd = depth === path.length;
   for (const { type, value } of view) {
-    if (type === 'register') for (const one of path.slice(depth).reduce(members, exactValues.get(value) ?? value)) found.push(one);
+    if (type === 'register')
+      for (const one of path.slice(depth).reduce(members, exactValues.get(value) ?? value))
+        found.push(one);
     else if (isEnd) found.push(type === 'set' ? [...value] : value);
-    else if (type === 'map' && Object.hasOwn(value, path[depth])) valuesAt(value[path[depth]], path, depth + 1, found);
+    else if (type === 'map' && Object.hasOwn(value, path[depth]))
+      valuesAt(value[path[depth]], path, depth + 1, found);
   }
   return found;
 }
 
-export const members = (values, name) => values.flat().filter((one) => isObject(one) && Object.hasOwn(one, name)).map((one) => one[name]);
+export const members = (values, name) =>
+  values
+    .flat()
+    .filter((one) => isObject(one) && Object.hasOwn(one, name))
+    .map((one) => one[name]);
 
 // A *position* is [collection, key], or [collection, key, sort key, path] in the order of a field, as binary strings.
 export const compare = (a, b) => order(a[2], b[2]) || order(a[0], b[0]) || order(a[1], b[1]);
@@ -63,12 +75,16 @@ export const order = (a, b) => (a === b ? 0 : a < b ? -1 : 1);
 
 // In a cursor, the bytes of a text's sort key are raised by one, and end with a zero.
 const isTextKey = (part, at) => at === 2 && part[0] === '\x04';
-const shifted = (text, by) => `\x04${text.replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) + by))}`;
+const shifted = (text, by) =>
+  `\x04${text.replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) + by))}`;
 
 // Returns a position as a MessagePack array of bytes, in base64url.
 export function cursorOf(position) {
-  const head = ({ length }) => binary(length < 256 ? [0xc4, length] : [0xc5, length >> 8, length & 255]);
-  const parts = position.map((part, at) => (isTextKey(part, at) ? `${shifted(part.slice(1), 1)}\0` : part));
+  const head = ({ length }) =>
+    binary(length < 256 ? [0xc4, length] : [0xc5, length >> 8, length & 255]);
+  const parts = position.map((part, at) =>
+    isTextKey(part, at) ? `${shifted(part.slice(1), 1)}\0` : part,
+  );
   const packed = binary([0x90 + parts.length]) + parts.map((part) => head(part) + part).join('');
   return btoa(packed).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
 }

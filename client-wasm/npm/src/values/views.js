@@ -13,7 +13,17 @@ export class Reading {
   told = this;
 
   // Takes the parts of `Engine::shown`, of which the first three suffice. `onEnd` gets the time at which the view expires.
-  constructor([object, conflict, time, context = object.slice(0, bodyOffset(object, 0)), pending = false, ...writes], onEnd) {
+  constructor(
+    [
+      object,
+      conflict,
+      time,
+      context = object.slice(0, bodyOffset(object, 0)),
+      pending = false,
+      ...writes
+    ],
+    onEnd,
+  ) {
     Object.assign(this, { context, pending, writes });
     this.#decode = () => {
       const { view, ends } = project(object, 0, { conflict, time });
@@ -53,26 +63,48 @@ export function rowOf(key, reading) {
 }
 
 // Returns the row of a query that selects `paths`, as `protocol/src/query/select.rs` does.
-export const projectionOf = (key, reading, paths) => ({ key, fields: selected(rowOf(key, reading).value, paths) ?? {}, pending: reading.pending });
+export const projectionOf = (key, reading, paths) => ({
+  key,
+  fields: selected(rowOf(key, reading).value, paths) ?? {},
+  pending: reading.pending,
+});
 
 function selected(value, paths) {
   if (paths.length === 0) return;
   if (paths.some((path) => path.length === 0)) return value;
   if (Array.isArray(value)) return value.filter(isObject).map((one) => selected(one, paths));
-  const field = ([name, one]) => [name, selected(one, paths.filter((path) => path[0] === name).map((path) => path.slice(1)))];
-  if (isObject(value)) return Object.fromEntries(Object.entries(value).map(field).filter(([, one]) => one !== undefined));
+  const field = ([name, one]) => [
+    name,
+    selected(
+      one,
+      paths.filter((path) => path[0] === name).map((path) => path.slice(1)),
+    ),
+  ];
+  if (isObject(value))
+    return Object.fromEntries(
+      Object.entries(value)
+        .map(field)
+        .filter(([, one]) => one !== undefined),
+    );
 }
 
 // Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several values to `conflicts`.
 // With `exactValues` as `exact`, long numbers stay marked.
 export function plain(view, path, conflicts, exact) {
-  const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.,\\]/g, '\\$&')], conflicts, exact)];
+  const field = ([name, view]) => [
+    name,
+    plain(view, [...path, name.replace(/[.,\\]/g, '\\$&')], conflicts, exact),
+  ];
   const values = view.flatMap(({ type, value }) => {
-    if (type === 'register') return (exact?.get(value) ?? value).map((one) => encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }));
+    if (type === 'register')
+      return (exact?.get(value) ?? value).map((one) =>
+        encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }),
+      );
     if (type === 'set') return [[...value].map((one) => encoded(one))];
     return type === 'map' ? Object.fromEntries(Object.entries(value).map(field)) : value;
   });
-  if (values.length > 1 && new Set(values.map(stringify)).size > 1) conflicts.push([path.join('.'), values]);
+  if (values.length > 1 && new Set(values.map(stringify)).size > 1)
+    conflicts.push([path.join('.'), values]);
   return values.at(-1);
 }
 
@@ -92,4 +124,5 @@ export function argument(about, bytes) {
 
 const typed = (bytes, type) => (contentTypes.set(bytes, type), bytes);
 
-export const unhex = (text) => Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));
+export const unhex = (text) =>
+  Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));

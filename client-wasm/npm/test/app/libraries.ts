@@ -9,12 +9,20 @@ import { yCollab } from 'y-codemirror.next';
 import * as Y from 'yjs';
 
 export async function edit(db: Shoal, name: string, intervalMs?: number) {
-  const { doc } = await new ShoalProvider(db.collection('docs/texts'), name, new Y.Doc(), { intervalMs }).loaded();
-  new EditorView({ parent: document.body, doc: doc.getText().toString(), extensions: yCollab(doc.getText(), null) });
+  const { doc } = await new ShoalProvider(db.collection('docs/texts'), name, new Y.Doc(), {
+    intervalMs,
+  }).loaded();
+  new EditorView({
+    parent: document.body,
+    doc: doc.getText().toString(),
+    extensions: yCollab(doc.getText(), null),
+  });
 }
 
 export function rename(db: Shoal, id: string, title: string) {
-  const issues = createCollection(shoalCollection(db.documents<{ id: string; title: string }>('docs/issues')));
+  const issues = createCollection(
+    shoalCollection(db.documents<{ id: string; title: string }>('docs/issues')),
+  );
   // @ts-expect-error: rows have the type of the documents.
   issues.get(id)?.name;
   issues.update(id, (draft) => void (draft.title = title));

@@ -16,7 +16,10 @@ export function List({ db, path }: { db: Shoal; path: string }) {
     <form action={add}>
       {rows.map(({ id, title, done }) => (
         <p key={id}>
-          <button type="button" onClick={() => items.update(id, { done: !done })}>{done ? '☑' : '☐'}</button> {title}
+          <button type="button" onClick={() => items.update(id, { done: !done })}>
+            {done ? '☑' : '☐'}
+          </button>{' '}
+          {title}
         </p>
       ))}
       <input name="title" placeholder="New item" required /> {state}, {pending} unsent

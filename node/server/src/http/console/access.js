@@ -10,11 +10,17 @@ export const userLink = (profile) => link(`#/users/${profile.user}`, nameOf(prof
 export const orDash = (text) => text ?? faint('–');
 
 // Returns the policy, or nothing for a token without `read:*`.
-export const policyIfAllowed = () => fetchJson('/v1/policy').then(({ policy }) => policy, (error) => (error.status === 403 ? undefined : Promise.reject(error)));
+export const policyIfAllowed = () =>
+  fetchJson('/v1/policy').then(
+    ({ policy }) => policy,
+    (error) => (error.status === 403 ? undefined : Promise.reject(error)),
+  );
 
 // Returns the `fetchPage` of users or groups. Without a policy there is no keyspace `access`, and so are none of them.
 export const pagesOf = (list, parameters) => async (paging) => {
-  const page = await fetchJson(`/v1/${list}${query({ ...paging, ...parameters })}`).catch((error) => (error.code === 'unknown_keyspace' ? {} : Promise.reject(error)));
+  const page = await fetchJson(`/v1/${list}${query({ ...paging, ...parameters })}`).catch(
+    (error) => (error.code === 'unknown_keyspace' ? {} : Promise.reject(error)),
+  );
   return { rows: page[list] ?? [], cursor: page.cursor, complete: true };
 };
 
@@ -26,28 +32,40 @@ export async function userId(text) {
     page = await pagesOf('users', { email: text })({ cursor: page.cursor });
   }
   if (found.length === 1) return found[0].user;
-  throw new Error(`${found.length === 0 ? 'no user has' : 'several users have'} the verified address “${text}”; find the id on the page Users`);
+  throw new Error(
+    `${found.length === 0 ? 'no user has' : 'several users have'} the verified address “${text}”; find the id on the page Users`,
+  );
 }
 
 // Returns a listener that runs one action at a time, and shows its result or its error in `place`.
-export const reporting = (place, action) => async (...inputs) => {
-  if (place.ariaBusy) return;
-  place.ariaBusy = 'true';
-  try {
-    place.replaceChildren((await action(...inputs)) ?? '');
-  } catch (error) {
-    place.replaceChildren(problem(error));
-  }
-  place.ariaBusy = null;
-  place.scrollIntoView({ block: 'nearest' });
-};
+export const reporting =
+  (place, action) =>
+  async (...inputs) => {
+    if (place.ariaBusy) return;
+    place.ariaBusy = 'true';
+    try {
+      place.replaceChildren((await action(...inputs)) ?? '');
+    } catch (error) {
+      place.replaceChildren(problem(error));
+    }
+    place.ariaBusy = null;
+    place.scrollIntoView({ block: 'nearest' });
+  };
 
 // Links to the collections that grants name with `{user}` or `{group}`.
 export function dataCard(grants, placeholder, id) {
-  const places = new Set(grants.map((grant) => grant.match(`^\\w+:([^/ ]+/[^{ ]*)\\{${placeholder}\\}`)?.[1]).filter(Boolean));
+  const places = new Set(
+    grants
+      .map((grant) => grant.match(`^\\w+:([^/ ]+/[^{ ]*)\\{${placeholder}\\}`)?.[1])
+      .filter(Boolean),
+  );
   const item = (place) => {
     const [, keyspace, start] = place.match(/^(.*?)\/(.*)$/);
-    return make('p', {}, link(dataHref([keyspace]) + query({ prefix: start + id }), code(place + id)));
+    return make(
+      'p',
+      {},
+      link(dataHref([keyspace]) + query({ prefix: start + id }), code(place + id)),
+    );
   };
   return places.size > 0 ? card('Data', [...places].map(item)) : '';
 }

@@ -9,7 +9,8 @@ export const logIn = (token) => sessionStorage.setItem(TOKEN, token);
 export const logOut = () => sessionStorage.removeItem(TOKEN);
 
 // The link that `shoal dev --policy` prints brings a token.
-const linked = globalThis.location?.hostname === '127.0.0.1' && location.hash.match(/^#token=([\w-]+)$/);
+const linked =
+  globalThis.location?.hostname === '127.0.0.1' && location.hash.match(/^#token=([\w-]+)$/);
 if (linked) {
   logIn(linked[1]);
   history.replaceState(null, '', location.pathname);
@@ -28,12 +29,18 @@ export async function send(path, { headers, withinMs = RESPONSE_TIMEOUT_MS, ...r
   const token = hasToken() ? { authorization: `Bearer ${sessionStorage.getItem(TOKEN)}` } : {};
   let response;
   try {
-    response = await fetch(path, { ...request, headers: { ...token, ...headers }, signal: AbortSignal.timeout(withinMs) });
+    response = await fetch(path, {
+      ...request,
+      headers: { ...token, ...headers },
+      signal: AbortSignal.timeout(withinMs),
+    });
     if (response.ok) return await response.text();
   } catch {
     throw new Refusal(0, { detail: `${location.host} does not respond` });
   }
-  const reason = await response.json().catch(() => ({ detail: `the response has status ${response.status}` }));
+  const reason = await response
+    .json()
+    .catch(() => ({ detail: `the response has status ${response.status}` }));
   throw new Refusal(response.status, reason, response.headers.get('shoal-context') ?? undefined);
 }
 
@@ -42,13 +49,17 @@ export const fetchJson = async (path, options) => JSON.parse(await send(path, op
 // Returns `?a=1&b=2` for the parameters that have a value.
 export function query(parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value);
-  return given.map(([name, value], at) => `${at === 0 ? '?' : '&'}${name}=${encodeURIComponent(value)}`).join('');
+  return given
+    .map(([name, value], at) => `${at === 0 ? '?' : '&'}${name}=${encodeURIComponent(value)}`)
+    .join('');
 }
 
 // Returns a name as a part of an address. A name that is not UTF-8 arrives as `{base64}`.
 export function encoded(name) {
   if (typeof name === 'string') return encodeURIComponent(name);
-  return [...atob(name.base64)].map((byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, '0')}`).join('');
+  return [...atob(name.base64)]
+    .map((byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, '0')}`)
+    .join('');
 }
 
 // Returns a part of an address as people read it.

@@ -13,7 +13,11 @@ export function chart({ title, series, format, base = 1000, detail = () => '' })
   const legend = make('div', { class: 'legend' });
   const top = make('div', { class: 'top' });
   const axis = make('div', { class: 'axis' });
-  const drawing = make('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' });
+  const drawing = make('svg', {
+    viewBox: `0 0 ${WIDTH} ${HEIGHT}`,
+    preserveAspectRatio: 'none',
+    'aria-hidden': 'true',
+  });
   let history = { now: 0, samples: [] };
   let chosen;
 
@@ -22,7 +26,10 @@ export function chart({ title, series, format, base = 1000, detail = () => '' })
 
   function draw() {
     const { samples } = history;
-    const most = roundedUp(Math.max(1, ...samples.flatMap((sample) => series.map(({ of }) => of(sample) ?? 0))), base);
+    const most = roundedUp(
+      Math.max(1, ...samples.flatMap((sample) => series.map(({ of }) => of(sample) ?? 0))),
+      base,
+    );
     const shown = samples.find(({ at }) => at === chosen) ?? samples.at(-1);
     const value = ({ of }) => (shown && of(shown) !== null ? format(of(shown)) : '–');
     // Each stretch begins with a line of no length, so that a single sample is a dot.
@@ -31,13 +38,32 @@ export function chart({ title, series, format, base = 1000, detail = () => '' })
       const place = `${x(sample).toFixed(1)},${(HEIGHT * (1 - of(sample) / most)).toFixed(1)}`;
       return at > 0 && of(samples[at - 1]) !== null ? `L${place}` : `M${place}h0`;
     };
-    const lines = series.map(({ of }, at) => make('path', { class: `series-${at}`, d: samples.map(point(of)).join('') }));
-    const dots = series.map(({ of }, at) => shown && make('path', { class: `series-${at} dot`, d: point(of)(shown, 0) }));
+    const lines = series.map(({ of }, at) =>
+      make('path', { class: `series-${at}`, d: samples.map(point(of)).join('') }),
+    );
+    const dots = series.map(
+      ({ of }, at) => shown && make('path', { class: `series-${at} dot`, d: point(of)(shown, 0) }),
+    );
 
-    update(drawing, lines, dots, chosen && shown && make('line', { x1: x(shown), x2: x(shown), y1: 0, y2: HEIGHT }));
-    update(legend, series.map((one, at) => make('span', { class: `series-${at}` }, faint(one.name), ' ', make('b', {}, value(one)))), shown && faint(detail(shown)));
+    update(
+      drawing,
+      lines,
+      dots,
+      chosen && shown && make('line', { x1: x(shown), x2: x(shown), y1: 0, y2: HEIGHT }),
+    );
+    update(
+      legend,
+      series.map((one, at) =>
+        make('span', { class: `series-${at}` }, faint(one.name), ' ', make('b', {}, value(one))),
+      ),
+      shown && faint(detail(shown)),
+    );
     update(top, samples.length > 0 ? format(most) : 'The first sample comes 10 s after the start.');
-    update(axis, faint(`${span(spanMs() / 1000)} ago`), faint(chosen && shown ? new Date(shown.at).toLocaleTimeString() : 'now'));
+    update(
+      axis,
+      faint(`${span(spanMs() / 1000)} ago`),
+      faint(chosen && shown ? new Date(shown.at).toLocaleTimeString() : 'now'),
+    );
   }
 
   function choose(sample) {
@@ -58,12 +84,20 @@ export function chart({ title, series, format, base = 1000, detail = () => '' })
   }
 
   const listeners = { pointermove, keydown, pointerleave: () => choose(), blur: () => choose() };
-  const plot = make('div', { class: 'plot', tabindex: 0, role: 'img', 'aria-label': `${title} over time`, ...listeners }, top, drawing);
+  const plot = make(
+    'div',
+    { class: 'plot', tabindex: 0, role: 'img', 'aria-label': `${title} over time`, ...listeners },
+    top,
+    drawing,
+  );
   const show = (latest) => {
     history = latest;
     draw();
   };
-  return { element: make('section', { class: 'card chart' }, make('h2', {}, title), legend, plot, axis), show };
+  return {
+    element: make('section', { class: 'card chart' }, make('h2', {}, title), legend, plot, axis),
+    show,
+  };
 }
 
 // Returns the next round number: 1, 2 or 5 times a power of ten, in the value's unit.

@@ -16,7 +16,16 @@ import { usersPage } from './users.js';
 const EVERY_MS = 2000;
 // A node responds for itself at once, so a longer silence is worth telling.
 const STATUS_WITHIN_MS = 5000;
-const PAGES = { '': overviewPage, nodes: nodesPage, data: dataPage, users: usersPage, groups: groupsPage, policy: policyPage, tenants: tenantsPage, runbooks: runbookPage };
+const PAGES = {
+  '': overviewPage,
+  nodes: nodesPage,
+  data: dataPage,
+  users: usersPage,
+  groups: groupsPage,
+  policy: policyPage,
+  tenants: tenantsPage,
+  runbooks: runbookPage,
+};
 
 const find = (selector) => document.querySelector(selector);
 
@@ -30,7 +39,8 @@ async function open() {
   // In the address of a request, a backslash would be a slash, and `#` would end the path.
   const [name, ...parts] = path.replace(/[\\#]/g, encodeURIComponent).split('/').filter(Boolean);
   const section = Object.hasOwn(PAGES, name) ? name : '';
-  for (const each of document.querySelectorAll('nav a')) each.ariaCurrent = each.hash === `#/${section}` ? 'page' : null;
+  for (const each of document.querySelectorAll('nav a'))
+    each.ariaCurrent = each.hash === `#/${section}` ? 'page' : null;
   document.title = `${find('header [aria-current]').textContent} · Shoal`;
 
   // Each page has its own element, so that a late response for an earlier page is not shown.
@@ -50,28 +60,59 @@ async function open() {
 async function survey() {
   const status = await fetchJson('/v1/status', { withinMs: STATUS_WITHIN_MS });
   const state = { status, failures: [] };
-  const parts = isLimited ? {} : { views: fetchJson('/v1/members'), layouts: fetchJson('/v1/layouts'), repair: fetchJson('/v1/repair'), history: fetchJson('/v1/history'), metrics: send('/metrics') };
-  if (!isLimited && status.members.some(({ region }) => region)) parts.regions = fetchJson('/v1/regions');
-  const collect = ([name, response]) => response.then((value) => (state[name] = value), (error) => state.failures.push(error));
+  const parts = isLimited
+    ? {}
+    : {
+        views: fetchJson('/v1/members'),
+        layouts: fetchJson('/v1/layouts'),
+        repair: fetchJson('/v1/repair'),
+        history: fetchJson('/v1/history'),
+        metrics: send('/metrics'),
+      };
+  if (!isLimited && status.members.some(({ region }) => region))
+    parts.regions = fetchJson('/v1/regions');
+  const collect = ([name, response]) =>
+    response.then(
+      (value) => (state[name] = value),
+      (error) => state.failures.push(error),
+    );
   await Promise.all(Object.entries(parts).map(collect));
   isLimited ||= state.failures.some((error) => error.status === 403);
   return { ...state, isLimited, nodes: nodesOf(state), at: performance.now() };
 }
 
 function showHealth([first, ...others]) {
-  const advice = ({ advice, runbook, links = [] }) => [advice && withCode(advice), runbook && [' ', link(`#/runbooks/${runbook}`, 'What to do')], links.map((one) => [' ', one])];
+  const advice = ({ advice, runbook, links = [] }) => [
+    advice && withCode(advice),
+    runbook && [' ', link(`#/runbooks/${runbook}`, 'What to do')],
+    links.map((one) => [' ', one]),
+  ];
   const further = others.map((one) => make('li', {}, make('b', {}, one.title), ' ', advice(one)));
   find('#health').className = first.level;
-  update(find('#health'), make('strong', {}, first.title), ' ', advice(first), others.length > 0 && make('ul', {}, further));
+  update(
+    find('#health'),
+    make('strong', {}, first.title),
+    ' ',
+    advice(first),
+    others.length > 0 && make('ul', {}, further),
+  );
 }
 
 function showFailure(error) {
   if (error.status === 401) {
-    return showHealth([{ level: 'warn', title: hasToken() ? 'The token was refused.' : 'A token is needed.', advice: hasToken() && `The node says: ${error.message}.` }]);
+    return showHealth([
+      {
+        level: 'warn',
+        title: hasToken() ? 'The token was refused.' : 'A token is needed.',
+        advice: hasToken() && `The node says: ${error.message}.`,
+      },
+    ]);
   }
   const others = cluster?.nodes.filter((node) => node.url && !node.isOwn).slice(0, 5) ?? [];
   const links = others.map((node) => link(node.url, node.name));
-  const advice = cluster && `This page shows what the node said last.${links.length > 0 ? ' Ask another node:' : ''}`;
+  const advice =
+    cluster &&
+    `This page shows what the node said last.${links.length > 0 ? ' Ask another node:' : ''}`;
   showHealth([{ level: 'bad', title: `${error.message}.`, advice, links }]);
 }
 

@@ -25,28 +25,81 @@ export function documents(place, { parts, isAcross, tools }, parameters) {
   // All paths that were shown so far. Columns keep their order from one query to the next.
   const known = new Set();
 
-  const add = (added) => ask({ conditions: [...asked.conditions.filter(({ path, operator }) => path !== added.path || operator !== added.operator), added] });
+  const add = (added) =>
+    ask({
+      conditions: [
+        ...asked.conditions.filter(
+          ({ path, operator }) => path !== added.path || operator !== added.operator,
+        ),
+        added,
+      ],
+    });
   const field = input('prefix', 'Keys that begin with…', { type: 'search', value: prefix });
-  const searching = form(() => ask({ prefix: field.value }), field, make('button', { class: 'quiet' }, 'Search'));
-  place.append(make('div', { class: 'tools' }, searching, tools), make('div', { class: 'filter' }, filterForm(add), chips), suggestions, results);
+  const searching = form(
+    () => ask({ prefix: field.value }),
+    field,
+    make('button', { class: 'quiet' }, 'Search'),
+  );
+  place.append(
+    make('div', { class: 'tools' }, searching, tools),
+    make('div', { class: 'filter' }, filterForm(add), chips),
+    suggestions,
+    results,
+  );
 
   function ask(changes) {
     const { conditions, prefix, order, reverse } = (asked = { ...asked, ...changes });
     const where = whereOf(conditions);
-    if (place.isConnected) history.replaceState(null, '', dataHref(parts) + query({ across: isAcross, where: conditions.length > 0 && where, prefix, order, reverse }));
-    chips.replaceChildren(...conditions.map((one) => chip(described(one), { conditions: conditions.filter((other) => other !== one) })));
+    if (place.isConnected)
+      history.replaceState(
+        null,
+        '',
+        dataHref(parts) +
+          query({
+            across: isAcross,
+            where: conditions.length > 0 && where,
+            prefix,
+            order,
+            reverse,
+          }),
+      );
+    chips.replaceChildren(
+      ...conditions.map((one) =>
+        chip(described(one), { conditions: conditions.filter((other) => other !== one) }),
+      ),
+    );
     if (order) chips.append(chip(`sorted by ${order}`, { order: null, reverse: false }));
 
     const fetchPage = async (paging) => {
       const body = `{"where":${where},${JSON.stringify({ prefix: prefix || null, order, reverse, ...paging }).slice(1)}`;
-      const text = await send(`/v1/query/${address(parts)}`, { method: 'POST', body, headers: { 'content-type': 'application/json' } });
-      return { ...JSON.parse(text), rows: parse(text).members.get('rows').items.map((row) => rowOf(parts[0], row)) };
+      const text = await send(`/v1/query/${address(parts)}`, {
+        method: 'POST',
+        body,
+        headers: { 'content-type': 'application/json' },
+      });
+      return {
+        ...JSON.parse(text),
+        rows: parse(text)
+          .members.get('rows')
+          .items.map((row) => rowOf(parts[0], row)),
+      };
     };
-    const none = conditions.length > 0 || order ? 'No key matches.' : prefix ? `No key begins with “${prefix}”.` : 'There are no keys here yet.';
+    const none =
+      conditions.length > 0 || order
+        ? 'No key matches.'
+        : prefix
+          ? `No key begins with “${prefix}”.`
+          : 'There are no keys here yet.';
     return paged(results, { noun: 'key', none, fetchPage, render });
   }
 
-  const chip = (text, changes) => make('li', {}, make('code', {}, short(text, 80)), button('×', () => ask(changes), { 'aria-label': `Remove ${short(text, 80)}` }));
+  const chip = (text, changes) =>
+    make(
+      'li',
+      {},
+      make('code', {}, short(text, 80)),
+      button('×', () => ask(changes), { 'aria-label': `Remove ${short(text, 80)}` }),
+    );
 
   // Returns the head of a column that sorts by `path`, or without one by key.
   function sorter(text, path, attributes) {
@@ -55,24 +108,59 @@ export function documents(place, { parts, isAcross, tools }, parameters) {
     const isSorted = (asked.order ?? implied) === path;
     const sort = async () => {
       await ask({ order: path, reverse: isSorted && !asked.reverse });
-      if (document.activeElement === document.body) results.querySelector('[aria-sort] button')?.focus();
+      if (document.activeElement === document.body)
+        results.querySelector('[aria-sort] button')?.focus();
     };
     const title = path && `Sort by ${path}. Keys without this field are left out.`;
-    return make('th', { scope: 'col', 'aria-sort': isSorted && (asked.reverse ? 'descending' : 'ascending'), ...attributes }, button(short(text, 60), sort, { title }));
+    return make(
+      'th',
+      {
+        scope: 'col',
+        'aria-sort': isSorted && (asked.reverse ? 'descending' : 'ascending'),
+        ...attributes,
+      },
+      button(short(text, 60), sort, { title }),
+    );
   }
 
   function render(rows) {
     const all = pathsOf(rows, [asked.order, ...asked.conditions.map(({ path }) => path)]);
     const shown = all.slice(0, COLUMNS_COUNT_MAX);
     for (const path of shown) known.add(path);
-    suggestions.replaceChildren(...[...known].filter(Boolean).map((value) => make('option', { value })));
+    suggestions.replaceChildren(
+      ...[...known].filter(Boolean).map((value) => make('option', { value })),
+    );
 
-    const isNumeric = (path) => rows.every(({ fields }) => /^[-\dn]/.test(fields.get(path)?.source ?? '0'));
-    const columns = [...known].filter((path) => shown.includes(path)).map((path) => ({ path, style: { class: isNumeric(path) && 'number' } }));
-    const heads = columns.map(({ path, style }) => (path ? sorter(path, path, style) : make('th', { scope: 'col', ...style }, 'Value')));
-    const line = (row) => make('tr', {}, keyCell(row, isAcross), columns.map(({ path, style }) => cell(row.fields.get(path), style)));
-    const table = make('table', { id: 'rows', class: 'grid' }, make('thead', {}, make('tr', {}, sorter(isAcross ? 'Collection / key' : 'Key'), heads)), make('tbody', {}, rows.map(line)));
-    return make('div', { class: 'scrolls' }, table, all.length > shown.length && remark(`The table leaves out ${counted(all.length - shown.length, 'field')}. Open a key to see them.`));
+    const isNumeric = (path) =>
+      rows.every(({ fields }) => /^[-\dn]/.test(fields.get(path)?.source ?? '0'));
+    const columns = [...known]
+      .filter((path) => shown.includes(path))
+      .map((path) => ({ path, style: { class: isNumeric(path) && 'number' } }));
+    const heads = columns.map(({ path, style }) =>
+      path ? sorter(path, path, style) : make('th', { scope: 'col', ...style }, 'Value'),
+    );
+    const line = (row) =>
+      make(
+        'tr',
+        {},
+        keyCell(row, isAcross),
+        columns.map(({ path, style }) => cell(row.fields.get(path), style)),
+      );
+    const table = make(
+      'table',
+      { id: 'rows', class: 'grid' },
+      make('thead', {}, make('tr', {}, sorter(isAcross ? 'Collection / key' : 'Key'), heads)),
+      make('tbody', {}, rows.map(line)),
+    );
+    return make(
+      'div',
+      { class: 'scrolls' },
+      table,
+      all.length > shown.length &&
+        remark(
+          `The table leaves out ${counted(all.length - shown.length, 'field')}. Open a key to see them.`,
+        ),
+    );
   }
 
   return ask({});
@@ -82,8 +170,15 @@ export function documents(place, { parts, isAcross, tools }, parameters) {
 function rowOf(keyspace, row) {
   const fields = new Map();
   const collect = (value, names) => {
-    const isNested = value.members?.size > 0 && !isBytes(value) && !value.members.has('') && names.length < COLUMN_LEVELS_MAX;
-    if (isNested) value.members.forEach((inner, name) => collect(inner, [...names, name.replace(/[.,\\]/g, '\\$&')]));
+    const isNested =
+      value.members?.size > 0 &&
+      !isBytes(value) &&
+      !value.members.has('') &&
+      names.length < COLUMN_LEVELS_MAX;
+    if (isNested)
+      value.members.forEach((inner, name) =>
+        collect(inner, [...names, name.replace(/[.,\\]/g, '\\$&')]),
+      );
     else fields.set(names.join('.'), value);
   };
   collect(row.members.get('value'), []);
@@ -93,29 +188,55 @@ function rowOf(keyspace, row) {
 
 // Returns the paths of the rows. If they are too many to show, the `wanted` and the frequent ones come first.
 function pathsOf(rows, wanted) {
-  const groups = Map.groupBy(rows.flatMap(({ fields }) => [...fields.keys()]), (path) => path);
+  const groups = Map.groupBy(
+    rows.flatMap(({ fields }) => [...fields.keys()]),
+    (path) => path,
+  );
   const weight = (path) => (wanted.includes(path) ? rows.length + 1 : groups.get(path).length);
-  return groups.size > COLUMNS_COUNT_MAX ? [...groups.keys()].sort((one, other) => weight(other) - weight(one)) : [...groups.keys()];
+  return groups.size > COLUMNS_COUNT_MAX
+    ? [...groups.keys()].sort((one, other) => weight(other) - weight(one))
+    : [...groups.keys()];
 }
 
 function keyCell({ parts, conflicts }, isAcross) {
-  const name = parts.slice(isAcross ? 1 : -1).map(readable).join(' / ');
+  const name = parts
+    .slice(isAcross ? 1 : -1)
+    .map(readable)
+    .join(' / ');
   const paths = Object.keys(conflicts);
-  const warning = paths.length > 0 && badge(conflicts[''] ? counted(conflicts[''].length, 'sibling') : counted(paths.length, 'conflict'), 'warn');
-  return make('td', { title: name }, make('div', {}, link(dataHref(parts), short(name, CELL_LENGTH_MAX)), warning));
+  const warning =
+    paths.length > 0 &&
+    badge(
+      conflicts[''] ? counted(conflicts[''].length, 'sibling') : counted(paths.length, 'conflict'),
+      'warn',
+    );
+  return make(
+    'td',
+    { title: name },
+    make('div', {}, link(dataHref(parts), short(name, CELL_LENGTH_MAX)), warning),
+  );
 }
 
 function cell(value, style) {
   if (!value) return make('td');
   const { source } = value;
-  const text = short(isBytes(value) ? bytesText(value) : source[0] === '"' ? unquoted(source) : source, CELL_LENGTH_MAX);
-  return make('td', { ...style, title: text.length > 30 && text }, source === 'null' ? faint(text) : value.items || value.members ? make('code', {}, text) : text);
+  const text = short(
+    isBytes(value) ? bytesText(value) : source[0] === '"' ? unquoted(source) : source,
+    CELL_LENGTH_MAX,
+  );
+  return make(
+    'td',
+    { ...style, title: text.length > 30 && text },
+    source === 'null' ? faint(text) : value.items || value.members ? make('code', {}, text) : text,
+  );
 }
 
 // A text keeps its quotes if it would look like another value, because a filter tells them apart.
-const unquoted = (source) => (/^"(\s*|-?\d+(\.\d+)?|true|false|null)"$/.test(source) ? source : JSON.parse(source));
+const unquoted = (source) =>
+  /^"(\s*|-?\d+(\.\d+)?|true|false|null)"$/.test(source) ? source : JSON.parse(source);
 
-const isBytes = ({ members }) => members?.has('base64') && members.size === (members.has('content_type') ? 2 : 1);
+const isBytes = ({ members }) =>
+  members?.has('base64') && members.size === (members.has('content_type') ? 2 : 1);
 
 function bytesText(value) {
   try {

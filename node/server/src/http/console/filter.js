@@ -4,7 +4,16 @@
 import { form, input, make } from './dom.js';
 import { parse } from './json.js';
 
-const OPERATORS = { eq: '=', ne: '≠', lt: '<', le: '≤', gt: '>', ge: '≥', prefix: 'begins with', in: 'is one of' };
+const OPERATORS = {
+  eq: '=',
+  ne: '≠',
+  lt: '<',
+  le: '≤',
+  gt: '>',
+  ge: '≥',
+  prefix: 'begins with',
+  in: 'is one of',
+};
 const PRESENCE = { true: 'exists', false: 'is missing' };
 const RANGES = ['lt', 'le', 'gt', 'ge', 'prefix'];
 
@@ -14,35 +23,58 @@ export function conditionsOf(where) {
   if (!paths) throw new Error('the filter in the address is not a JSON object');
   return [...paths].flatMap(([path, tests]) => {
     if (path === 'or' && tests.items) return { operator: 'or', operand: tests.source };
-    return [...(tests.members ?? [['eq', tests]])].map(([operator, { source }]) => ({ path, operator, operand: source }));
+    return [...(tests.members ?? [['eq', tests]])].map(([operator, { source }]) => ({
+      path,
+      operator,
+      operand: source,
+    }));
   });
 }
 
 export function whereOf(conditions) {
-  const tests = (all) => all.map(({ operator, operand }) => `${JSON.stringify(operator)}:${operand}`);
-  const member = ([path, all]) => (path === undefined ? tests(all) : `${JSON.stringify(path)}:{${tests(all)}}`);
+  const tests = (all) =>
+    all.map(({ operator, operand }) => `${JSON.stringify(operator)}:${operand}`);
+  const member = ([path, all]) =>
+    path === undefined ? tests(all) : `${JSON.stringify(path)}:{${tests(all)}}`;
   return `{${[...Map.groupBy(conditions, ({ path }) => path)].map(member)}}`;
 }
 
 // Returns the path by which a node sorts if the query names none.
 export function defaultOrder(conditions) {
-  const [path, ...others] = new Set(conditions.filter(({ operator }) => RANGES.includes(operator)).map(({ path }) => path));
+  const [path, ...others] = new Set(
+    conditions.filter(({ operator }) => RANGES.includes(operator)).map(({ path }) => path),
+  );
   return others.length === 0 ? path : undefined;
 }
 
 export function described({ path, operator, operand }) {
-  if (path === undefined) return parse(operand).items.map(({ source }) => conditionsOf(source).map(described).join(' and ')).join(' or ');
+  if (path === undefined)
+    return parse(operand)
+      .items.map(({ source }) => conditionsOf(source).map(described).join(' and '))
+      .join(' or ');
   return `${path} ${(operator === 'exists' && PRESENCE[operand]) || `${OPERATORS[operator] ?? operator} ${operand}`}`;
 }
 
 // Returns a form that passes a new condition to `add`. It suggests the paths of the list `paths`.
 export function filterForm(add) {
   const path = input('path', 'Field', { required: true, list: 'paths' });
-  const operand = input('operand', 'Its value', { title: 'A number, true, false, null or text. "12" in quotes is text. Commas separate several values.' });
-  const options = Object.entries({ ...OPERATORS, ...PRESENCE }).map(([value, text]) => make('option', { value }, text));
-  const choice = make('select', { 'aria-label': 'Operator', change: () => (operand.disabled = choice.value in PRESENCE) }, options);
+  const operand = input('operand', 'Its value', {
+    title:
+      'A number, true, false, null or text. "12" in quotes is text. Commas separate several values.',
+  });
+  const options = Object.entries({ ...OPERATORS, ...PRESENCE }).map(([value, text]) =>
+    make('option', { value }, text),
+  );
+  const choice = make(
+    'select',
+    { 'aria-label': 'Operator', change: () => (operand.disabled = choice.value in PRESENCE) },
+    options,
+  );
   const submit = () => {
-    const test = choice.value in PRESENCE ? { operator: 'exists', operand: choice.value } : { operator: choice.value, operand: operandOf(choice.value, operand.value.trim()) };
+    const test =
+      choice.value in PRESENCE
+        ? { operator: 'exists', operand: choice.value }
+        : { operator: choice.value, operand: operandOf(choice.value, operand.value.trim()) };
     add({ path: path.value, ...test });
     path.value = operand.value = '';
   };
@@ -51,8 +83,11 @@ export function filterForm(add) {
 
 // Returns typed text as JSON. Text needs quotes only if it would be another value without them.
 function operandOf(operator, text) {
-  if (operator === 'in') return `[${(text.match(/"(?:[^"\\]|\\.)*"|[^,\s][^,]*/g) ?? []).map((one) => operandOf('eq', one.trim()))}]`;
-  return isJson(text) && (operator !== 'prefix' || text.startsWith('"')) ? text : JSON.stringify(text);
+  if (operator === 'in')
+    return `[${(text.match(/"(?:[^"\\]|\\.)*"|[^,\s][^,]*/g) ?? []).map((one) => operandOf('eq', one.trim()))}]`;
+  return isJson(text) && (operator !== 'prefix' || text.startsWith('"'))
+    ? text
+    : JSON.stringify(text);
 }
 
 function isJson(text) {

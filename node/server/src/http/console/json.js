@@ -25,16 +25,20 @@ export function parse(text) {
 }
 
 // Returns a member of a parsed object as a JavaScript value.
-export const member = (object, name) => (object.members.has(name) ? JSON.parse(object.members.get(name).source) : undefined);
+export const member = (object, name) =>
+  object.members.has(name) ? JSON.parse(object.members.get(name).source) : undefined;
 
 // Indents valid JSON. Deep levels stay on one line: with their indentation, a text could be a hundred times as long.
 export function pretty(text) {
   const tokens = text.match(TOKEN);
   let depth = 0;
-  const line = (step) => (Math.max(depth, (depth += step)) > INDENTED_LEVELS_MAX ? '' : `\n${'  '.repeat(depth)}`);
+  const line = (step) =>
+    Math.max(depth, (depth += step)) > INDENTED_LEVELS_MAX ? '' : `\n${'  '.repeat(depth)}`;
   const spaced = (token, at) => {
-    if (token === '{' || token === '[') return '}]'.includes(tokens[at + 1]) ? token : token + line(1);
-    if (token === '}' || token === ']') return '{['.includes(tokens[at - 1]) ? token : line(-1) + token;
+    if (token === '{' || token === '[')
+      return '}]'.includes(tokens[at + 1]) ? token : token + line(1);
+    if (token === '}' || token === ']')
+      return '{['.includes(tokens[at - 1]) ? token : line(-1) + token;
     return token === ',' ? `,${line(0)}` : token === ':' ? ': ' : token;
   };
   return tokens.map(spaced).join('');
@@ -46,9 +50,12 @@ export function contents(record) {
   if (several) return several.flatMap(contents);
   const type = member(record, 'type');
   const value = record.members.get('value');
-  if (type === 'register') return [{ type, values: record.members.get('values').items.map(registerValue) }];
-  if (type === 'set') return [{ type, elements: value.members.get('json').items.map(({ source }) => source) }];
-  if (type === 'map') return [{ type, fields: [...value.members].map(([name, field]) => [name, contents(field)]) }];
+  if (type === 'register')
+    return [{ type, values: record.members.get('values').items.map(registerValue) }];
+  if (type === 'set')
+    return [{ type, elements: value.members.get('json').items.map(({ source }) => source) }];
+  if (type === 'map')
+    return [{ type, fields: [...value.members].map(([name, field]) => [name, contents(field)]) }];
   return type ? [{ type, source: value.source }] : [];
 }
 
@@ -58,7 +65,12 @@ export function registerValue(value) {
   if (value.members.has('json')) return { json: value.members.get('json').source, expiresAt };
   const contentType = member(value, 'content_type') ?? 'application/octet-stream';
   const bytes = Uint8Array.from(atob(member(value, 'base64')), (byte) => byte.charCodeAt(0));
-  return { contentType, bytes, text: /^text\/|json|xml/.test(contentType) ? decoded(bytes) : undefined, expiresAt };
+  return {
+    contentType,
+    bytes,
+    text: /^text\/|json|xml/.test(contentType) ? decoded(bytes) : undefined,
+    expiresAt,
+  };
 }
 
 function decoded(bytes) {

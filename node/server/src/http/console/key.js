@@ -21,10 +21,20 @@ export async function keyPage(page, keyspace, parts) {
 
   async function show() {
     const found = (record) => ({ record, context: member(record, 'context') });
-    const absent = (error) => (error.code === 'not_found' ? { context: error.context } : Promise.reject(error));
+    const absent = (error) =>
+      error.code === 'not_found' ? { context: error.context } : Promise.reject(error);
     const { record, context } = await send(`/v1/data/${place}`).then(parse).then(found, absent);
-    const key = { ...changes(place, record, context, isConsistent), attempt, onlyRegisters: isConsistent, prefersDocuments: keyspace.conflict === 'delete_wins' };
-    value.replaceChildren(record ? present(record, key, short(parts.map(readable).join('/'), 200)) : card('This key does not exist', creation(key)));
+    const key = {
+      ...changes(place, record, context, isConsistent),
+      attempt,
+      onlyRegisters: isConsistent,
+      prefersDocuments: keyspace.conflict === 'delete_wins',
+    };
+    value.replaceChildren(
+      record
+        ? present(record, key, short(parts.map(readable).join('/'), 200))
+        : card('This key does not exist', creation(key)),
+    );
     // The dots of a consistent key are ballots, which tell a person nothing.
     if (isConsistent) return;
     fetchJson(`/v1/explain/${place}`).then(
@@ -40,12 +50,23 @@ export async function keyPage(page, keyspace, parts) {
       await change();
       await show().then(
         () => update(notice, make('p', { class: 'done' }, done)),
-        (error) => update(notice, problem({ message: `${done} But the key cannot be read now: ${error.message}` })),
+        (error) =>
+          update(
+            notice,
+            problem({ message: `${done} But the key cannot be read now: ${error.message}` }),
+          ),
       );
     } catch (error) {
-      const reread = button('Read the key again', () => attempt(() => {}, 'This is the current content.'), { class: 'quiet' });
+      const reread = button(
+        'Read the key again',
+        () => attempt(() => {}, 'This is the current content.'),
+        { class: 'quiet' },
+      );
       const isInDoubt = [0, 504].includes(error.status);
-      notice.replaceChildren(problem({ message: explained(error, isInDoubt) }), isInDoubt || error.status === 412 ? reread : '');
+      notice.replaceChildren(
+        problem({ message: explained(error, isInDoubt) }),
+        isInDoubt || error.status === 412 ? reread : '',
+      );
     }
     value.inert = false;
     notice.focus();
@@ -66,14 +87,25 @@ function present(record, key, name) {
   const remove = () => confirm(`Delete ${name}?`) && key.attempt(key.remove, 'Deleted.');
   return card(
     null,
-    all.length > 1 && make('p', { class: 'warn' }, 'Concurrent writes gave this key several types. Delete it, and write the content that shall stay.'),
-    lease && make('p', { class: 'warn' }, `This key is a held lock, with fence ${lease.fence} and a lease of ${lease.seconds} s. Deleting it takes the lock from its holder. After an edit, the key is no lock until it is deleted.`),
+    all.length > 1 &&
+      make(
+        'p',
+        { class: 'warn' },
+        'Concurrent writes gave this key several types. Delete it, and write the content that shall stay.',
+      ),
+    lease &&
+      make(
+        'p',
+        { class: 'warn' },
+        `This key is a held lock, with fence ${lease.fence} and a lease of ${lease.seconds} s. Deleting it takes the lock from its holder. After an edit, the key is no lock until it is deleted.`,
+      ),
     all.map((content) => view(content, key)),
     make(
       'div',
       { class: 'line foot' },
       button('Delete key', remove, { class: 'danger' }),
-      record.members.has('version') && make('span', { class: 'faint' }, `Version ${record.members.get('version').source}`),
+      record.members.has('version') &&
+        make('span', { class: 'faint' }, `Version ${record.members.get('version').source}`),
     ),
   );
 }
@@ -83,12 +115,24 @@ function changes(place, record, context, isConsistent) {
   const version = record?.members.get('version')?.source;
   const condition = version ? { 'if-match': `"${version}"` } : { 'if-none-match': '*' };
   const seen = isConsistent ? condition : { 'shoal-context': context ?? 'none' };
-  const request = (method, body, headers, parameters = {}) => send(`/v1/data/${place}${query(parameters)}`, { method, body, headers });
+  const request = (method, body, headers, parameters = {}) =>
+    send(`/v1/data/${place}${query(parameters)}`, { method, body, headers });
 
   function operate(name, operand, path = [], parameters = {}) {
-    const members = { [name]: operand, path: path.length > 0 && JSON.stringify(path), context: REPLACING.includes(name) && JSON.stringify(context) };
-    const body = Object.entries(members).filter(([, json]) => json).map(([name, json]) => `"${name}":${json}`);
-    return request('POST', `{${body.join(',')}}`, { 'content-type': 'application/json' }, parameters);
+    const members = {
+      [name]: operand,
+      path: path.length > 0 && JSON.stringify(path),
+      context: REPLACING.includes(name) && JSON.stringify(context),
+    };
+    const body = Object.entries(members)
+      .filter(([, json]) => json)
+      .map(([name, json]) => `"${name}":${json}`);
+    return request(
+      'POST',
+      `{${body.join(',')}}`,
+      { 'content-type': 'application/json' },
+      parameters,
+    );
   }
 
   function put({ json, bytes, text, contentType, expiresAt }, path = []) {
@@ -96,8 +140,17 @@ function changes(place, record, context, isConsistent) {
     const needsBody = path.length > 0 || (!isConsistent && context?.length > HEADER_BYTES_MAX);
     if (json && needsBody) return operate('put', json, path, parameters);
     if (path.length > 0) throw new Error('the console writes only JSON into a field of a map');
-    return request('PUT', json ?? bytes ?? text, { ...seen, 'content-type': contentType ?? 'application/json' }, parameters);
+    return request(
+      'PUT',
+      json ?? bytes ?? text,
+      { ...seen, 'content-type': contentType ?? 'application/json' },
+      parameters,
+    );
   }
 
-  return { operate, put, remove: () => (isConsistent ? request('DELETE', undefined, seen) : operate('delete', 'true')) };
+  return {
+    operate,
+    put,
+    remove: () => (isConsistent ? request('DELETE', undefined, seen) : operate('delete', 'true')),
+  };
 }

@@ -1,7 +1,20 @@
 // The first page: the totals, this node's last hour, and the members.
 
 import { chart } from './chart.js';
-import { badge, bytes, card, faint, link, make, number, percentDone, remark, table, total, update } from './dom.js';
+import {
+  badge,
+  bytes,
+  card,
+  faint,
+  link,
+  make,
+  number,
+  percentDone,
+  remark,
+  table,
+  total,
+  update,
+} from './dom.js';
 import { regionsView } from './regions.js';
 import { totalsCard } from './totals.js';
 
@@ -14,12 +27,18 @@ export function overviewPage(page) {
   const charts = [
     chart({
       title: 'Throughput',
-      series: [{ name: 'reads', of: ({ reads }) => reads.per_second }, { name: 'writes', of: ({ writes }) => writes.per_second }],
+      series: [
+        { name: 'reads', of: ({ reads }) => reads.per_second },
+        { name: 'writes', of: ({ writes }) => writes.per_second },
+      ],
       format: (rate) => `${number(rate)}/s`,
     }),
     chart({
       title: 'Latency: 99 % within',
-      series: [{ name: 'reads', of: ({ reads }) => reads.p99_ms }, { name: 'writes', of: ({ writes }) => writes.p99_ms }],
+      series: [
+        { name: 'reads', of: ({ reads }) => reads.p99_ms },
+        { name: 'writes', of: ({ writes }) => writes.p99_ms },
+      ],
       format: (ms) => `${number(ms)} ms`,
     }),
     chart({
@@ -32,11 +51,23 @@ export function overviewPage(page) {
   ];
   const about = remark();
   const members = make('div', { id: 'members' });
-  const grid = make('div', { class: 'charts' }, charts.map(({ element }) => element));
+  const grid = make(
+    'div',
+    { class: 'charts' },
+    charts.map(({ element }) => element),
+  );
   const world = make('div', { id: 'regions' });
   const worldCard = card('Regions', world);
   const totals = totalsCard();
-  const body = make('div', { class: 'page', hidden: true }, totals.element, grid, about, worldCard, card('Nodes', members));
+  const body = make(
+    'div',
+    { class: 'page', hidden: true },
+    totals.element,
+    grid,
+    about,
+    worldCard,
+    card('Nodes', members),
+  );
   page.append(make('h1', { class: 'unseen' }, 'Overview'), body);
 
   let earlier;
@@ -48,26 +79,51 @@ export function overviewPage(page) {
     if (!worldCard.hidden) update(world, regionsView(regions));
     grid.hidden = about.hidden = !history;
     if (history) charts.forEach(({ show }) => show(history));
-    update(about, `The charts show ${status.name} since its start, for one hour at most: its disk, and the reads and writes of single keys that clients sent to it.`);
+    update(
+      about,
+      `The charts show ${status.name} since its start, for one hour at most: its disk, and the reads and writes of single keys that clients sent to it.`,
+    );
 
     const now = metrics && { at, replicas: replicaTimes(metrics) };
     const all = total(nodes, (node) => node.place?.partitions_after ?? 0);
     const absentFirst = nodes.toSorted((one, other) => one.responds - other.responds);
-    const rows = absentFirst.map((node) => [name(node), health(node), zone(node.place?.role ?? node.member), share(node, all), ...load(node, earlier, now)]);
-    const legend = remark(`Requests are those that ${status.name} has sent to each replica in the last seconds.`);
-    update(members, rows.length > 0 ? [table(HEADS, rows), legend] : faint('No node is known yet.'));
+    const rows = absentFirst.map((node) => [
+      name(node),
+      health(node),
+      zone(node.place?.role ?? node.member),
+      share(node, all),
+      ...load(node, earlier, now),
+    ]);
+    const legend = remark(
+      `Requests are those that ${status.name} has sent to each replica in the last seconds.`,
+    );
+    update(
+      members,
+      rows.length > 0 ? [table(HEADS, rows), legend] : faint('No node is known yet.'),
+    );
     earlier = now;
   };
 }
 
-const name = (node) => (node.isOwn ? [make('b', {}, node.name), faint(' this node')] : node.url && node.responds ? link(node.url, node.name) : node.name);
+const name = (node) =>
+  node.isOwn
+    ? [make('b', {}, node.name), faint(' this node')]
+    : node.url && node.responds
+      ? link(node.url, node.name)
+      : node.name;
 
-const bar = (percent, kind = '') => make('span', { class: `bar ${kind}` }, make('i', { style: `width: ${percent}%` }));
+const bar = (percent, kind = '') =>
+  make('span', { class: `bar ${kind}` }, make('i', { style: `width: ${percent}%` }));
 
 function health({ responds, isDown, member, place, holdsData, transfer }) {
   if (!responds) return isDown ? badge('down', 'bad') : badge('no response', 'warn');
   if (FAULTS[member.condition]) return badge(FAULTS[member.condition], 'bad');
-  if (transfer) return [badge(`receiving, ${percentDone(transfer)} %`, 'warn'), ' ', bar(percentDone(transfer))];
+  if (transfer)
+    return [
+      badge(`receiving, ${percentDone(transfer)} %`, 'warn'),
+      ' ',
+      bar(percentDone(transfer)),
+    ];
   if (member.catching_up) return badge('catching up', 'warn');
   if (place?.role?.state === 'leaving') return badge('leaving', 'warn');
   if (place?.role?.state === 'left') return badge('has left');
@@ -79,18 +135,31 @@ function share({ place, responds, holdsData }, all) {
   const { partitions_before: before, partitions_after: after, staged } = place;
   const percent = (count) => `${number((100 * count) / Math.max(1, all))} %`;
   const filled = bar((100 * after) / Math.max(1, all), responds ? '' : 'absent');
-  return [filled, before === after ? percent(after) : `${percent(before)} → ${percent(after)}`, staged && faint(' staged')];
+  return [
+    filled,
+    before === after ? percent(after) : `${percent(before)} → ${percent(after)}`,
+    staged && faint(' staged'),
+  ];
 }
 
 // Returns the rate of a replica's responses between two readings of the metrics, and their mean time.
 function load({ name }, earlier, now) {
   if (!earlier || !now || now.at === earlier.at) return [faint('–'), faint('–')];
-  const added = (what) => Math.max(0, (now.replicas.get(`${what} ${name}`) ?? 0) - (earlier.replicas.get(`${what} ${name}`) ?? 0));
+  const added = (what) =>
+    Math.max(
+      0,
+      (now.replicas.get(`${what} ${name}`) ?? 0) - (earlier.replicas.get(`${what} ${name}`) ?? 0),
+    );
   const rate = `${number((1000 * added('count')) / (now.at - earlier.at))}/s`;
-  return [rate, added('count') > 0 ? `${number((1000 * added('sum')) / added('count'))} ms` : faint('–')];
+  return [
+    rate,
+    added('count') > 0 ? `${number((1000 * added('sum')) / added('count'))} ms` : faint('–'),
+  ];
 }
 
 function replicaTimes(metrics) {
-  const lines = metrics.matchAll(/^shoal_replica_duration_seconds_(sum|count)\{node="(.*)"\} (\S+)$/gm);
+  const lines = metrics.matchAll(
+    /^shoal_replica_duration_seconds_(sum|count)\{node="(.*)"\} (\S+)$/gm,
+  );
   return new Map([...lines].map(([, what, node, value]) => [`${what} ${node}`, Number(value)]));
 }

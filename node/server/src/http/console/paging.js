@@ -34,7 +34,13 @@ export function paged(results, { noun, none, fetchPage, render }) {
       if (next.index !== undefined) indexes.add(next.index);
       if (next.rows.length > 0) show();
       if (rows.length > before) requests++;
-    } while (cursor && rows.length < before + PAGE_ROWS && requests < PAGE_REQUESTS_MAX && examined < examinedMax && foot.isConnected);
+    } while (
+      cursor &&
+      rows.length < before + PAGE_ROWS &&
+      requests < PAGE_REQUESTS_MAX &&
+      examined < examinedMax &&
+      foot.isConnected
+    );
   }
 
   function show() {
@@ -52,15 +58,40 @@ export function paged(results, { noun, none, fetchPage, render }) {
     } catch (error) {
       // A malformed or forbidden request would fail again.
       const mayPass = error.command || ![400, 403].includes(error.status);
-      update(foot, problem(error), mayPass && button(error.command ? 'Run again' : 'Try again', more, { class: 'quiet' }));
+      update(
+        foot,
+        problem(error),
+        mayPass && button(error.command ? 'Run again' : 'Try again', more, { class: 'quiet' }),
+      );
       return;
     }
 
-    const count = rows.length === 0 && !cursor ? none : noun && `${counted(rows.length, noun)}${cursor ? ' so far' : ''}`;
-    const again = button('Try again', () => paged(results, { noun, none, fetchPage, render }), { class: 'quiet' });
-    const doubt = !isComplete && [make('span', { class: 'warn' }, 'A row is too large to be read, and is missing.'), again];
-    const used = [...indexes].map((name) => (name ? `with the index ${name}` : 'without an index')).join(' and ');
-    update(foot, cursor && button('Show more', more), count && faint(count), doubt, used && make('span', { id: 'cost', class: 'faint' }, `${counted(examined, 'row')} examined ${used}`));
+    const count =
+      rows.length === 0 && !cursor
+        ? none
+        : noun && `${counted(rows.length, noun)}${cursor ? ' so far' : ''}`;
+    const again = button('Try again', () => paged(results, { noun, none, fetchPage, render }), {
+      class: 'quiet',
+    });
+    const doubt = !isComplete && [
+      make('span', { class: 'warn' }, 'A row is too large to be read, and is missing.'),
+      again,
+    ];
+    const used = [...indexes]
+      .map((name) => (name ? `with the index ${name}` : 'without an index'))
+      .join(' and ');
+    update(
+      foot,
+      cursor && button('Show more', more),
+      count && faint(count),
+      doubt,
+      used &&
+        make(
+          'span',
+          { id: 'cost', class: 'faint' },
+          `${counted(examined, 'row')} examined ${used}`,
+        ),
+    );
     if (hadFocus) found.querySelector('tbody')?.rows[before]?.querySelector('a').focus();
   }
   return more();

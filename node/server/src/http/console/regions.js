@@ -11,13 +11,18 @@ const isReached = (one) => one.round_trip_us !== null;
 const lags = (one) => one.lag_s === null || one.lag_s > LAG_SECONDS_MAX;
 const roundTrip = (one) => `${number(one.round_trip_us / 1000)} ms`;
 
-export const regionsView = (state) => [picture(state), table(['Writes', 'Round trip', 'Lag', 'Last compared'], state.links.map(row))];
+export const regionsView = (state) => [
+  picture(state),
+  table(['Writes', 'Round trip', 'Lag', 'Last compared'], state.links.map(row)),
+];
 
 function picture({ regions, links }) {
-  const places = new Map(regions.map(({ name }, at) => {
-    const angle = (Math.PI * (2 * at - 1)) / regions.length;
-    return [name, [Math.round(170 * Math.sin(angle)), Math.round(-110 * Math.cos(angle))]];
-  }));
+  const places = new Map(
+    regions.map(({ name }, at) => {
+      const angle = (Math.PI * (2 * at - 1)) / regions.length;
+      return [name, [Math.round(170 * Math.sin(angle)), Math.round(-110 * Math.cos(angle))]];
+    }),
+  );
 
   const line = (there) => {
     const both = [there, links.find(({ from, to }) => from === there.to && to === there.from)];
@@ -27,8 +32,15 @@ function picture({ regions, links }) {
     const kind = reached ? (both.some(lags) ? 'warn' : 'good') : 'bad';
     // Diagonals cross in their middles.
     const part = regions.length > 3 ? 0.38 : 0.5;
-    const label = make('text', { x: x1 + (x2 - x1) * part, y: y1 + (y2 - y1) * part }, reached ? roundTrip(reached) : 'no response');
-    return [make('line', { x1, y1, x2, y2, class: kind }), regions.length <= LABELLED_COUNT_MAX && label];
+    const label = make(
+      'text',
+      { x: x1 + (x2 - x1) * part, y: y1 + (y2 - y1) * part },
+      reached ? roundTrip(reached) : 'no response',
+    );
+    return [
+      make('line', { x1, y1, x2, y2, class: kind }),
+      regions.length <= LABELLED_COUNT_MAX && label,
+    ];
   };
   const circle = ({ name, nodes, responded }) => {
     const [x, y] = places.get(name);
@@ -39,12 +51,20 @@ function picture({ regions, links }) {
       make('text', { x, y: y + 10, class: kind }, `${responded} of ${nodes}`),
     ];
   };
-  const label = regions.map(({ name, nodes, responded }) => `${name}: ${responded} of ${nodes} nodes respond`).join('; ');
-  return make('svg', { viewBox: '-220 -150 440 300', role: 'img', 'aria-label': label }, links.filter(({ from, to }) => from < to).map(line), regions.map(circle));
+  const label = regions
+    .map(({ name, nodes, responded }) => `${name}: ${responded} of ${nodes} nodes respond`)
+    .join('; ');
+  return make(
+    'svg',
+    { viewBox: '-220 -150 440 300', role: 'img', 'aria-label': label },
+    links.filter(({ from, to }) => from < to).map(line),
+    regions.map(circle),
+  );
 }
 
 function row(one) {
-  const lag = one.lag_s === null ? 'unknown' : one.lag_s < 10 ? `${one.lag_s.toFixed(1)} s` : span(one.lag_s);
+  const lag =
+    one.lag_s === null ? 'unknown' : one.lag_s < 10 ? `${one.lag_s.toFixed(1)} s` : span(one.lag_s);
   return [
     `${one.from} → ${one.to}`,
     isReached(one) ? roundTrip(one) : link('#/runbooks/lost-region', 'no response'),

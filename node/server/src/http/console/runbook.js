@@ -22,12 +22,18 @@ const ITEM = /^(?:-|\d+\.) /m;
 
 export async function runbookPage(page, [name]) {
   if (!Object.hasOwn(TITLES, name)) {
-    const items = Object.entries(TITLES).map(([name, title]) => make('li', {}, link(`#/runbooks/${name}`, title)));
+    const items = Object.entries(TITLES).map(([name, title]) =>
+      make('li', {}, link(`#/runbooks/${name}`, title)),
+    );
     page.append(card(null, make('h1', {}, 'Runbooks'), make('ul', { class: 'index' }, items)));
     return;
   }
   const pieces = (await send(`/console/runbooks/${name}.txt`)).split(/^ *```.*\n/m);
-  const blocks = pieces.map((piece, at) => (at % 2 === 1 ? make('pre', { class: 'scrolls', tabindex: 0 }, piece) : piece.split(/\n\n+/).map(block)));
+  const blocks = pieces.map((piece, at) =>
+    at % 2 === 1
+      ? make('pre', { class: 'scrolls', tabindex: 0 }, piece)
+      : piece.split(/\n\n+/).map(block),
+  );
   page.append(make('article', { class: 'card' }, blocks));
 }
 
@@ -36,12 +42,25 @@ function block(lines) {
   const [, marks, heading] = text.match(/^(#+) (.*)/) ?? [];
   if (marks) return make(`h${marks.length}`, {}, inline(heading));
   if (text.startsWith('|')) {
-    const [heads, , ...rows] = text.split('\n').map((line) => line.split('|').slice(1, -1).map((cell) => cell.trim()));
-    return table(heads.map((head) => head.replaceAll('`', '')), rows.map((cells) => cells.map(inline)));
+    const [heads, , ...rows] = text.split('\n').map((line) =>
+      line
+        .split('|')
+        .slice(1, -1)
+        .map((cell) => cell.trim()),
+    );
+    return table(
+      heads.map((head) => head.replaceAll('`', '')),
+      rows.map((cells) => cells.map(inline)),
+    );
   }
   if (text.search(ITEM) !== 0) return text && make('p', {}, inline(text));
-  const items = text.split(ITEM).slice(1).map((item) => make('li', {}, inline(item)));
-  return text.startsWith('-') ? make('ul', {}, items) : make('ol', { start: parseInt(text, 10) }, items);
+  const items = text
+    .split(ITEM)
+    .slice(1)
+    .map((item) => make('li', {}, inline(item)));
+  return text.startsWith('-')
+    ? make('ul', {}, items)
+    : make('ol', { start: parseInt(text, 10) }, items);
 }
 
 // A link to another document than a runbook becomes plain text, because the node does not have that document.

@@ -18,13 +18,25 @@ export function tree(place, keyspace, { prefix, none, hidden = 0 }) {
 
   function branch(name) {
     const below = make('div');
-    const toggle = () => below.firstChild ?? tree(below, keyspace, { prefix: name, none: 'Nothing is here any more.', hidden: name.length });
-    return make('li', {}, make('details', { toggle }, make('summary', {}, name.slice(hidden)), below));
+    const toggle = () =>
+      below.firstChild ??
+      tree(below, keyspace, {
+        prefix: name,
+        none: 'Nothing is here any more.',
+        hidden: name.length,
+      });
+    return make(
+      'li',
+      {},
+      make('details', { toggle }, make('summary', {}, name.slice(hidden)), below),
+    );
   }
 
   const branches = new Set();
   async function fetchPage({ cursor: position, limit }) {
-    const { collections, cursor, complete } = await fetchJson(`/v1/keyspaces/${keyspace}/collections${query({ sorted: true, prefix, limit, ...position })}`);
+    const { collections, cursor, complete } = await fetchJson(
+      `/v1/keyspaces/${keyspace}/collections${query({ sorted: true, prefix, limit, ...position })}`,
+    );
     if (!position) branches.clear();
     const rows = [];
     let last;

@@ -1,7 +1,19 @@
 // Shows the content of a key by its type, with the controls that change it. `key` has the functions of key.js, and
 // `path` leads to a field of a map.
 
-import { badge, button, bytes, counted, faint, form, input, make, remark, short, table } from './dom.js';
+import {
+  badge,
+  button,
+  bytes,
+  counted,
+  faint,
+  form,
+  input,
+  make,
+  remark,
+  short,
+  table,
+} from './dom.js';
 import { parse, pretty } from './json.js';
 
 // A larger value is cut until the person asks for all of it.
@@ -15,14 +27,21 @@ const TEXT = 'text/plain; charset=utf-8';
 const VIEWS = { register, counter, flag, set, map };
 
 export function view(content, key, path = []) {
-  return make('div', { class: `content ${content.type}` }, path.length === 0 && make('h2', {}, title(content)), VIEWS[content.type](content, key, path));
+  return make(
+    'div',
+    { class: `content ${content.type}` },
+    path.length === 0 && make('h2', {}, title(content)),
+    VIEWS[content.type](content, key, path),
+  );
 }
 
 function title({ type, values, elements, fields }) {
   if (values?.length > 1) return `${values.length} siblings`;
   if (values) return values[0].json ? 'JSON' : values[0].contentType;
   if (elements) return `Set of ${counted(elements.length, 'element')}`;
-  return fields ? `Document of ${counted(fields.length, 'field')}` : { counter: 'Counter', flag: 'Flag' }[type];
+  return fields
+    ? `Document of ${counted(fields.length, 'field')}`
+    : { counter: 'Counter', flag: 'Flag' }[type];
 }
 
 export const binary = (value) => `${bytes(value.bytes.length)} of ${value.contentType}`;
@@ -30,16 +49,29 @@ const textOf = (value) => (value.json ? pretty(value.json) : value.text);
 
 // Returns the controls that give an absent key, or a new field, its first content.
 export function creation(key, path) {
-  const types = key.onlyRegisters ? ['JSON', 'text'] : ['JSON', ...(path ? [] : ['document', 'text']), 'counter', 'set', 'flag'];
+  const types = key.onlyRegisters
+    ? ['JSON', 'text']
+    : ['JSON', ...(path ? [] : ['document', 'text']), 'counter', 'set', 'flag'];
   const place = make('div');
   const show = (type) => {
-    const empty = { counter: { source: '0' }, set: { elements: [] }, flag: { source: 'false' } }[type];
-    const writer = type === 'document' ? { ...key, put: ({ json }) => key.operate('document', json) } : key;
-    place.replaceChildren(empty ? make('div', {}, VIEWS[type](empty, key, path ?? [])) : editor(type === 'text' ? { contentType: TEXT } : {}, '', writer, path));
+    const empty = { counter: { source: '0' }, set: { elements: [] }, flag: { source: 'false' } }[
+      type
+    ];
+    const writer =
+      type === 'document' ? { ...key, put: ({ json }) => key.operate('document', json) } : key;
+    place.replaceChildren(
+      empty
+        ? make('div', {}, VIEWS[type](empty, key, path ?? []))
+        : editor(type === 'text' ? { contentType: TEXT } : {}, '', writer, path),
+    );
   };
   const first = key.prefersDocuments && !path ? 'document' : 'JSON';
   show(first);
-  const choice = make('select', { change: ({ target }) => show(target.value) }, types.map((type) => make('option', { selected: type === first }, type)));
+  const choice = make(
+    'select',
+    { change: ({ target }) => show(target.value) },
+    types.map((type) => make('option', { selected: type === first }, type)),
+  );
   return make('div', { class: 'stack' }, make('label', {}, 'Create it as ', choice), place);
 }
 
@@ -49,11 +81,21 @@ function register({ values }, key, path) {
   if (values.length > 1) return siblings(values, key, path);
   const [value] = values;
   const edit = () => {
-    shown.replaceChildren(editor(value, textOf(value), key, path, button('Cancel', show, { class: 'quiet' })));
+    shown.replaceChildren(
+      editor(value, textOf(value), key, path, button('Cancel', show, { class: 'quiet' })),
+    );
     shown.querySelector('textarea').focus();
   };
   const canEdit = value.json || (value.text !== undefined && path.length === 0);
-  const show = () => shown.replaceChildren(make('div', { class: 'stack' }, plain(value), canEdit && button('Edit', edit, { class: path.length > 0 && 'quiet' })));
+  const show = () =>
+    shown.replaceChildren(
+      make(
+        'div',
+        { class: 'stack' },
+        plain(value),
+        canEdit && button('Edit', edit, { class: path.length > 0 && 'quiet' }),
+      ),
+    );
   const shown = make('div');
   show();
   return shown;
@@ -63,12 +105,23 @@ function register({ values }, key, path) {
 function plain(value) {
   const expiry = value.expiresAt && remark(`Expires ${new Date(value.expiresAt).toLocaleString()}`);
   const download = () => {
-    const href = URL.createObjectURL(new Blob([value.json ?? value.bytes], { type: 'application/octet-stream' }));
+    const href = URL.createObjectURL(
+      new Blob([value.json ?? value.bytes], { type: 'application/octet-stream' }),
+    );
     make('a', { href, download: 'value' }).click();
     URL.revokeObjectURL(href);
   };
   const text = textOf(value);
-  if (text === undefined) return [make('div', { class: 'line' }, binary(value), button('Download', download, { class: 'quiet' })), expiry];
+  if (text === undefined)
+    return [
+      make(
+        'div',
+        { class: 'line' },
+        binary(value),
+        button('Download', download, { class: 'quiet' }),
+      ),
+      expiry,
+    ];
 
   const box = make('pre', { class: 'value', tabindex: 0 }, short(text, SHOWN_LENGTH_MAX));
   const showAll = ({ target }) => {
@@ -77,16 +130,37 @@ function plain(value) {
     target.remove();
   };
   const size = bytes(new Blob([value.json ?? value.bytes]).size);
-  return [box, text.length > SHOWN_LENGTH_MAX && button(`Show all ${size}`, showAll, { class: 'quiet' }), expiry];
+  return [
+    box,
+    text.length > SHOWN_LENGTH_MAX && button(`Show all ${size}`, showAll, { class: 'quiet' }),
+    expiry,
+  ];
 }
 
 // Returns a form that writes a value of the same content type and expiry as `like`.
 function editor({ contentType, expiresAt }, text, key, path, ...buttons) {
   const rows = Math.min(20, Math.max(4, text.split('\n').length + 1));
-  const area = make('textarea', { 'aria-label': 'Value', rows, spellcheck: 'false', placeholder: !contentType && '{"name": "Ada"}' }, text);
+  const area = make(
+    'textarea',
+    {
+      'aria-label': 'Value',
+      rows,
+      spellcheck: 'false',
+      placeholder: !contentType && '{"name": "Ada"}',
+    },
+    text,
+  );
   const save = () => {
     // A text area drops the carriage returns of line ends.
-    if (contentType) return key.put({ text: text.includes('\r\n') ? area.value.replaceAll('\n', '\r\n') : area.value, contentType, expiresAt }, path);
+    if (contentType)
+      return key.put(
+        {
+          text: text.includes('\r\n') ? area.value.replaceAll('\n', '\r\n') : area.value,
+          contentType,
+          expiresAt,
+        },
+        path,
+      );
     try {
       JSON.parse(area.value);
     } catch (error) {
@@ -98,14 +172,29 @@ function editor({ contentType, expiresAt }, text, key, path, ...buttons) {
 }
 
 function siblings(values, key, path) {
-  const keep = (value) => button('Keep this one', () => key.attempt(() => key.put(value, path), 'Merged.'), { class: 'quiet' });
+  const keep = (value) =>
+    button('Keep this one', () => key.attempt(() => key.put(value, path), 'Merged.'), {
+      class: 'quiet',
+    });
   // A document shows the last sibling of a field.
   const shown = path.length > 0 ? values.at(-1) : undefined;
   const title = (value, at) => `Sibling ${at + 1}${value === shown ? ' (shown by reads)' : ''}`;
-  const cards = values.map((value, at) => make('div', { class: 'sibling stack' }, make('h3', {}, title(value, at)), plain(value), keep(value)));
-  const isAlike = values.every((value) => value.contentType === values[0].contentType && textOf(value) !== undefined);
+  const cards = values.map((value, at) =>
+    make(
+      'div',
+      { class: 'sibling stack' },
+      make('h3', {}, title(value, at)),
+      plain(value),
+      keep(value),
+    ),
+  );
+  const isAlike = values.every(
+    (value) => value.contentType === values[0].contentType && textOf(value) !== undefined,
+  );
   return [
-    remark('These values were written without seeing each other. Keep one or merge them; either replaces all that are shown here.'),
+    remark(
+      'These values were written without seeing each other. Keep one or merge them; either replaces all that are shown here.',
+    ),
     make('div', { class: 'siblings' }, cards),
     isAlike && [make('h3', {}, 'Merge'), merger(values, key, path, shown)],
   ];
@@ -113,16 +202,21 @@ function siblings(values, key, path) {
 
 // Returns an editor for the merged value, which begins as `start`. If all siblings are objects, a table chooses each field in which they differ.
 function merger(values, key, path, start = values[0]) {
-  const expiresAt = values.every((value) => value.expiresAt) && Math.max(...values.map((value) => value.expiresAt));
+  const expiresAt =
+    values.every((value) => value.expiresAt) && Math.max(...values.map((value) => value.expiresAt));
   const editing = (text) => editor({ ...values[0], expiresAt }, text, key, path);
   const objects = values.map((value) => value.json && parse(value.json).members);
   if (!objects.every(Boolean)) return editing(textOf(start));
 
   const names = [...new Set(objects.flatMap((object) => [...object.keys()]))];
   const sources = (name) => objects.map((object) => object.get(name)?.source);
-  const preferred = (all) => (all[values.indexOf(start)] ? values.indexOf(start) : all.findIndex(Boolean));
+  const preferred = (all) =>
+    all[values.indexOf(start)] ? values.indexOf(start) : all.findIndex(Boolean);
   const chosen = new Map(names.map((name) => [name, sources(name)[preferred(sources(name))]]));
-  const merged = () => pretty(`{${[...chosen].filter(([, source]) => source).map(([name, source]) => `${JSON.stringify(name)}:${source}`)}}`);
+  const merged = () =>
+    pretty(
+      `{${[...chosen].filter(([, source]) => source).map(([name, source]) => `${JSON.stringify(name)}:${source}`)}}`,
+    );
   const result = editing(merged());
 
   const option = (name) => (source, at, all) => {
@@ -130,54 +224,125 @@ function merger(values, key, path, start = values[0]) {
       chosen.set(name, source);
       result.querySelector('textarea').value = merged();
     };
-    const radio = make('input', { type: 'radio', name: JSON.stringify([...path, name]), checked: at === preferred(all), change });
-    return make('label', {}, radio, source ? make('code', {}, short(source, 200)) : faint('absent'));
+    const radio = make('input', {
+      type: 'radio',
+      name: JSON.stringify([...path, name]),
+      checked: at === preferred(all),
+      change,
+    });
+    return make(
+      'label',
+      {},
+      radio,
+      source ? make('code', {}, short(source, 200)) : faint('absent'),
+    );
   };
   const differing = names.filter((name) => new Set(sources(name)).size > 1);
   const heads = ['Field', ...values.map((_, at) => `Sibling ${at + 1}`)];
   const hasTable = differing.length > 0 && differing.length * values.length <= CHOICES_COUNT_MAX;
-  return [hasTable && table(heads, differing.map((name) => [name, ...sources(name).map(option(name))]), { class: 'choices' }), result];
+  return [
+    hasTable &&
+      table(
+        heads,
+        differing.map((name) => [name, ...sources(name).map(option(name))]),
+        { class: 'choices' },
+      ),
+    result,
+  ];
 }
 
 // The types that merge by themselves.
 
 function counter({ source }, key, path) {
-  const add = ({ amount }) => key.attempt(() => key.operate('counter_add', String(BigInt(amount.value)), path));
-  const amount = input('amount', 'Amount', { required: true, title: 'A whole number, such as 5 or -2', pattern: '-?\\d+' });
-  return form(add, make('output', {}, BigInt(source).toLocaleString('en')), amount, make('button', {}, 'Add'));
+  const add = ({ amount }) =>
+    key.attempt(() => key.operate('counter_add', String(BigInt(amount.value)), path));
+  const amount = input('amount', 'Amount', {
+    required: true,
+    title: 'A whole number, such as 5 or -2',
+    pattern: '-?\\d+',
+  });
+  return form(
+    add,
+    make('output', {}, BigInt(source).toLocaleString('en')),
+    amount,
+    make('button', {}, 'Add'),
+  );
 }
 
 function flag({ source }, key, path) {
   const isOn = source === 'true';
   const toggle = () => key.attempt(() => key.operate('flag', String(!isOn), path));
-  return make('div', { class: 'line' }, make('output', {}, isOn ? 'on' : 'off'), button(isOn ? 'Turn off' : 'Turn on', toggle));
+  return make(
+    'div',
+    { class: 'line' },
+    make('output', {}, isOn ? 'on' : 'off'),
+    button(isOn ? 'Turn off' : 'Turn on', toggle),
+  );
 }
 
 function set({ elements }, key, path) {
   const remove = (source) => () => key.attempt(() => key.operate('set_remove', source, path));
-  const chip = (source) => make('li', {}, make('code', {}, short(source, 200)), button('×', remove(source), { 'aria-label': `Remove ${short(source, 200)}` }));
+  const chip = (source) =>
+    make(
+      'li',
+      {},
+      make('code', {}, short(source, 200)),
+      button('×', remove(source), { 'aria-label': `Remove ${short(source, 200)}` }),
+    );
   const add = ({ element, kind }) => {
-    const source = () => (kind.value === 'text' ? JSON.stringify(element.value) : String(BigInt(element.value)));
+    const source = () =>
+      kind.value === 'text' ? JSON.stringify(element.value) : String(BigInt(element.value));
     key.attempt(() => key.operate('set_add', source(), path));
   };
-  const kinds = make('select', { name: 'kind', 'aria-label': 'Type of the element' }, ['text', 'integer'].map((kind) => make('option', {}, kind)));
-  return [portions('chips', elements, chip), form(add, input('element', 'New element', { required: true }), kinds, make('button', {}, 'Add'))];
+  const kinds = make(
+    'select',
+    { name: 'kind', 'aria-label': 'Type of the element' },
+    ['text', 'integer'].map((kind) => make('option', {}, kind)),
+  );
+  return [
+    portions('chips', elements, chip),
+    form(
+      add,
+      input('element', 'New element', { required: true }),
+      kinds,
+      make('button', {}, 'Add'),
+    ),
+  ];
 }
 
 function map({ fields }, key, path) {
   const field = ([name, all]) => {
     const inner = [...path, name];
-    const remove = () => confirm(`Remove the field ${name}?`) && key.attempt(() => key.operate('delete', 'true', inner), 'Removed.');
+    const remove = () =>
+      confirm(`Remove the field ${name}?`) &&
+      key.attempt(() => key.operate('delete', 'true', inner), 'Removed.');
     const removal = button('Remove', remove, { class: 'danger', 'aria-label': `Remove ${name}` });
-    const head = make('div', { class: 'line' }, make('b', {}, name), all.map(({ type }) => badge(type)), removal);
-    return make('li', {}, head, all.map((content) => view(content, key, inner)));
+    const head = make(
+      'div',
+      { class: 'line' },
+      make('b', {}, name),
+      all.map(({ type }) => badge(type)),
+      removal,
+    );
+    return make(
+      'li',
+      {},
+      head,
+      all.map((content) => view(content, key, inner)),
+    );
   };
   const place = make('div');
   const begin = ({ field }) => {
     const isTaken = fields.some(([name]) => name === field.value);
-    place.replaceChildren(isTaken ? remark('The map has this field already.') : creation(key, [...path, field.value]));
+    place.replaceChildren(
+      isTaken ? remark('The map has this field already.') : creation(key, [...path, field.value]),
+    );
   };
-  const adding = form(begin, input('field', 'Name of a new field', { required: true }), make('button', { class: 'quiet' }, 'Add field'));
+  const adding = form(
+    begin,
+    input('field', 'Name of a new field', { required: true }),
+    make('button', { class: 'quiet' }, 'Add field'),
+  );
   return [portions('fields', fields, field), adding, place];
 }
 
