@@ -38,15 +38,36 @@ class PostgresServers:
             directory.chmod(0o711)
 
     def ready(self):
-        self.tool("initdb", "--pgdata", "0", "--username", "bench", "--auth", "trust", "--no-locale", check=True)
+        self.tool(
+            "initdb",
+            "--pgdata",
+            "0",
+            "--username",
+            "bench",
+            "--auth",
+            "trust",
+            "--no-locale",
+            check=True,
+        )
         self.start(0)
         wait_until(lambda: self.sql("SELECT 1") == "1", self.processes, "PostgreSQL")
 
         for n in (1, 2):
-            self.tool("pg_basebackup", *self.login, "--pgdata", str(n), "--write-recovery-conf", "--checkpoint", "fast", check=True)
+            self.tool(
+                "pg_basebackup",
+                *self.login,
+                "--pgdata",
+                str(n),
+                "--write-recovery-conf",
+                "--checkpoint",
+                "fast",
+                check=True,
+            )
             self.start(n)
         standbys = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
-        wait_until(lambda: self.sql(standbys) == "2", self.processes, "PostgreSQL with its standbys")
+        wait_until(
+            lambda: self.sql(standbys) == "2", self.processes, "PostgreSQL with its standbys"
+        )
 
     def start(self, n):
         settings = {
@@ -62,26 +83,56 @@ class PostgresServers:
             # Without it, a standby that falls behind could lose its place in the write-ahead log.
             "wal_keep_size": "1GB",
         }
-        arguments = [self.tools / "postgres", "-D", str(n), *(f"--{name}={value}" for name, value in settings.items())]
+        arguments = [
+            self.tools / "postgres",
+            "-D",
+            str(n),
+            *(f"--{name}={value}" for name, value in settings.items()),
+        ]
         with open(self.directory / f"{n}.log", "wb") as log:
             self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, **self.how))
 
     def sql(self, statement, check=False):
-        return self.tool("psql", *self.login, "--no-psqlrc", "--tuples-only", "--command", statement, "postgres", check=check)
+        return self.tool(
+            "psql",
+            *self.login,
+            "--no-psqlrc",
+            "--tuples-only",
+            "--command",
+            statement,
+            "postgres",
+            check=check,
+        )
 
     def cpu_us(self, script, seconds):
         """Lets all clients repeat a script of pgbench, with prepared statements. Returns the CPU time of all servers for each."""
         path = self.directory / "script.sql"
         path.write_text(f"{script};\n")
         before = self.cpu_seconds()
-        options = ["--no-vacuum", "--protocol=prepared", f"--client={self.clients}", f"--time={seconds}", f"--file={path}"]
+        options = [
+            "--no-vacuum",
+            "--protocol=prepared",
+            f"--client={self.clients}",
+            f"--time={seconds}",
+            f"--file={path}",
+        ]
         report = self.tool("pgbench", *self.login, *options, "postgres", check=True)
-        return 1e6 * (self.cpu_seconds() - before) / int(re.search(r"actually processed: (\d+)", report).group(1))
+        return (
+            1e6
+            * (self.cpu_seconds() - before)
+            / int(re.search(r"actually processed: (\d+)", report).group(1))
+        )
 
     def cpu_seconds(self):
         """Returns the CPU time of the servers and their child processes, running or ended."""
         # The time of a process that ends moves to its parent, and could be missed or counted twice meanwhile.
-        while self.sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'", check=True) != "0":
+        while (
+            self.sql(
+                "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'",
+                check=True,
+            )
+            != "0"
+        ):
             pass
         pids, ticks = {str(process.pid) for process in self.processes}, 0
         for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
@@ -92,7 +143,9 @@ class PostgresServers:
 
     def tool(self, name, *arguments, check):
         """Runs a program of PostgreSQL, and returns its output."""
-        done = subprocess.run([self.tools / name, *arguments], capture_output=True, text=True, check=False, **self.how)
+        done = subprocess.run(
+            [self.tools / name, *arguments], capture_output=True, text=True, check=False, **self.how
+        )
         if check and done.returncode != 0:
             fail(f"{name} failed: {done.stderr}")
         return done.stdout.strip()

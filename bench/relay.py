@@ -21,7 +21,9 @@ class Relays:
         def forward(datagram, sender):
             delay = self.delay if self.regions.get(sender[1], 0) != self.regions[port] else 0
             if sender not in backs:
-                backs[sender] = self.listen(lambda response, _: self.loop.call_later(delay, front.sendto, response, sender))
+                backs[sender] = self.listen(
+                    lambda response, _: self.loop.call_later(delay, front.sendto, response, sender)
+                )
             self.loop.call_later(delay, backs[sender].sendto, datagram, ("127.0.0.1", port))
 
         front = self.listen(forward)

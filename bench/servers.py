@@ -34,7 +34,18 @@ def target():
 
 def build():
     """Builds `shoal` in release mode, and returns its path."""
-    cargo = ["cargo", "build", "--release", "--locked", "-p", "shoal-node", "--features", "jemalloc", "--bin", "shoal"]
+    cargo = [
+        "cargo",
+        "build",
+        "--release",
+        "--locked",
+        "-p",
+        "shoal-node",
+        "--features",
+        "jemalloc",
+        "--bin",
+        "shoal",
+    ]
     subprocess.run(cargo, cwd=ROOT, check=True)
     return target() / "release" / "shoal"
 
@@ -56,7 +67,10 @@ def free_ports(count):
     ports = []
     with contextlib.ExitStack() as stack:
         while len(ports) < count:
-            tcp, udp = (stack.enter_context(socket.socket(type=kind)) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM))
+            tcp, udp = (
+                stack.enter_context(socket.socket(type=kind))
+                for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+            )
             tcp.bind(("127.0.0.1", 0))
             with contextlib.suppress(OSError):
                 udp.bind(tcp.getsockname())
@@ -78,7 +92,13 @@ class Servers:
     seeds_count = 1
 
     def __init__(self, binary, directory, count, limits="", under=()):
-        self.binary, self.directory, self.count, self.limits, self.under = binary, directory, count, limits, under
+        self.binary, self.directory, self.count, self.limits, self.under = (
+            binary,
+            directory,
+            count,
+            limits,
+            under,
+        )
         (directory / "secret").write_text("07" * 32)
         self.ports = free_ports(count)
         # The ports at which clients and other nodes reach the nodes.
@@ -94,13 +114,15 @@ class Servers:
         seeds = [f"127.0.0.1:{port}" for port in self.advertised[: self.seeds_count]]
         config.write_text(
             f'data_dir = "{name}"\nname = "{name}"\nlisten = "127.0.0.1:{self.ports[index]}"\n'
-            f'advertise_peer = {advertised}\nadvertise_client = {advertised}\n'
+            f"advertise_peer = {advertised}\nadvertise_client = {advertised}\n"
             f'seeds = {json.dumps(seeds)}\nexpect = {self.count}\nsecret_file = "secret"\n'
             f"{self.settings}[limits]\n{self.limits}"
         )
         command = [*self.under, self.binary, "server", "--config", config.name]
         with open(self.directory / f"{name}.log", "ab") as log:
-            self.processes[index] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+            self.processes[index] = subprocess.Popen(
+                command, cwd=self.directory, stdout=log, stderr=log, stdin=subprocess.DEVNULL
+            )
 
     def add(self):
         """Reserves a port for one more node, and returns its index."""
@@ -125,14 +147,25 @@ class Servers:
 
     def url(self, index):
         command = [*connect_info(self.binary), "--config", f"node{index}.toml"]
-        return subprocess.run(command, cwd=self.directory, stdout=subprocess.PIPE, check=True).stdout.decode().strip()
+        return (
+            subprocess.run(command, cwd=self.directory, stdout=subprocess.PIPE, check=True)
+            .stdout.decode()
+            .strip()
+        )
 
     def begin(self, *arguments, index=0, **options):
         """Starts a `shoal` command with the operator's token. It contacts the node with this index first."""
         command = [self.binary, "--url", self.url(index), *map(str, arguments)]
-        own = {"SHOAL_SECRET_FILE": str(self.directory / "secret"), "XDG_STATE_HOME": str(self.directory / "state")}
+        own = {
+            "SHOAL_SECRET_FILE": str(self.directory / "secret"),
+            "XDG_STATE_HOME": str(self.directory / "state"),
+        }
         return subprocess.Popen(
-            command, cwd=self.directory, env={**os.environ, **own}, stdout=subprocess.PIPE, **options
+            command,
+            cwd=self.directory,
+            env={**os.environ, **own},
+            stdout=subprocess.PIPE,
+            **options,
         )
 
     def run(self, *arguments, index=0):

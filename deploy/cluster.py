@@ -43,13 +43,31 @@ class Cluster(Process):
     program = os.environ.get("SHOAL_PROGRAM", ROOT / "target/debug/shoal")
 
     def __init__(self, place, *options):
-        arguments = ["dev", *options, "--json", "--auth", "on", "--restart-after", "never", "--port-base", str(free_ports(3))]
+        arguments = [
+            "dev",
+            *options,
+            "--json",
+            "--auth",
+            "on",
+            "--restart-after",
+            "never",
+            "--port-base",
+            str(free_ports(3)),
+        ]
         super().__init__(place, self.program, *arguments, stdout=subprocess.PIPE, text=True)
-        self.addresses = [node["address"] for node in json.loads(self.process.stdout.readline())["nodes"]]
+        self.addresses = [
+            node["address"] for node in json.loads(self.process.stdout.readline())["nodes"]
+        ]
 
     def run(self, *arguments):
         """Returns the output of a command that has the operator's token."""
-        return subprocess.run([self.program, *arguments], cwd=self.place, check=True, stdout=subprocess.PIPE, text=True).stdout
+        return subprocess.run(
+            [self.program, *arguments],
+            cwd=self.place,
+            check=True,
+            stdout=subprocess.PIPE,
+            text=True,
+        ).stdout
 
 
 class Prometheus(Process):
@@ -60,13 +78,21 @@ class Prometheus(Process):
         shutil.copytree(files, home)
         (home / "shoal-token").write_text(token)
         config = (home / "prometheus.yml").read_text()
-        for written, meant in [('["n1:7400", "n2:7400", "n3:7400"]', json.dumps(addresses)), ("scrape_interval: 15s", "scrape_interval: 1s")]:
+        for written, meant in [
+            ('["n1:7400", "n2:7400", "n3:7400"]', json.dumps(addresses)),
+            ("scrape_interval: 15s", "scrape_interval: 1s"),
+        ]:
             assert written in config, written
             config = config.replace(written, meant)
         (home / "prometheus.yml").write_text(config)
         self.address = f"127.0.0.1:{free_ports(1)}"
         program = ROOT / "target/prometheus/usr/bin/prometheus"
-        options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={self.address}", "--log.level=warn"]
+        options = [
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=data",
+            f"--web.listen-address={self.address}",
+            "--log.level=warn",
+        ]
         super().__init__(home, program, *options)
 
     def request(self, path, **parameters):
@@ -81,7 +107,10 @@ class Prometheus(Process):
         last = None
         while True:
             try:
-                targets = sorted((target["health"], target["lastError"]) for target in self.request("targets")["activeTargets"])
+                targets = sorted(
+                    (target["health"], target["lastError"])
+                    for target in self.request("targets")["activeTargets"]
+                )
             except urllib.error.URLError as error:
                 if self.process.poll() is not None:
                     raise
@@ -108,14 +137,34 @@ class Nginx(Process):
             assert written in config, written
             config = config.replace(written, meant)
         (home / "shoal.conf").write_text(config)
-        places = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "scgi", "uwsgi"])
-        (home / "nginx.conf").write_text(f"pid pid; events {{}} http {{ access_log off; {places} include shoal.conf; }}")
+        places = "".join(
+            f"{kind}_temp_path {kind};"
+            for kind in ["client_body", "proxy", "fastcgi", "scgi", "uwsgi"]
+        )
+        (home / "nginx.conf").write_text(
+            f"pid pid; events {{}} http {{ access_log off; {places} include shoal.conf; }}"
+        )
         self.certificate, key = home / "db.example.com.pem", home / "db.example.com.key"
         make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=DNS:localhost"
-        subprocess.run([*make.split(), "-out", self.certificate, "-keyout", key], check=True, capture_output=True)
+        subprocess.run(
+            [*make.split(), "-out", self.certificate, "-keyout", key],
+            check=True,
+            capture_output=True,
+        )
         program = ROOT / "target/nginx/usr/sbin/nginx"
         # A worker process would run as another user, which cannot store large bodies in `home`.
-        super().__init__(home, program, "-p", home, "-c", "nginx.conf", "-e", "stderr", "-g", "daemon off; master_process off;")
+        super().__init__(
+            home,
+            program,
+            "-p",
+            home,
+            "-c",
+            "nginx.conf",
+            "-e",
+            "stderr",
+            "-g",
+            "daemon off; master_process off;",
+        )
 
     def request(self, method, path, headers, body=None):
         """Returns the response. Waits until nginx has started."""
@@ -133,7 +182,11 @@ class Nginx(Process):
 def free_ports(count):
     """Returns the first of `count` consecutive free ports, below the range from which operating systems choose ports."""
     for base in range(30_000, 32_000, count):
-        sockets = [socket.socket(socket.AF_INET, kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM) for _ in range(count)]
+        sockets = [
+            socket.socket(socket.AF_INET, kind)
+            for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+            for _ in range(count)
+        ]
         try:
             for index, one in enumerate(sockets):
                 one.bind(("127.0.0.1", base + index % count))

@@ -40,7 +40,13 @@ class Garage(cluster.Process):
         super().__init__(place, *self.command, "server", env=os.environ | {"RUST_LOG": "error"})
 
     def run(self, words, check=True):
-        return subprocess.run([*self.command, *words.split()], cwd=self.place, check=check, capture_output=True, text=True)
+        return subprocess.run(
+            [*self.command, *words.split()],
+            cwd=self.place,
+            check=check,
+            capture_output=True,
+            text=True,
+        )
 
     def make_bucket(self):
         while self.run("status", check=False).returncode:
@@ -55,7 +61,9 @@ class Garage(cluster.Process):
         """Returns an endpoint with TLS, which Garage lacks. Its certificate is in s3.pem."""
         make = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -out s3.pem -keyout s3.key"
         extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
-        subprocess.run(f"{make} {extensions}".split(), cwd=self.place, check=True, capture_output=True)
+        subprocess.run(
+            f"{make} {extensions}".split(), cwd=self.place, check=True, capture_output=True
+        )
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.place / "s3.pem", self.place / "s3.key")
 
@@ -77,8 +85,18 @@ class Garage(cluster.Process):
 def shoal(words, fails_with=None, lines=None, **variables):
     """Returns the JSON documents of a command."""
     command = [cluster.Cluster.program, *words.split(), "--json"]
-    done = subprocess.run(command, input=lines, env=os.environ | variables, capture_output=True, text=True, check=False)
-    assert done.returncode and fails_with in done.stderr if fails_with else not done.returncode, (words, done.stderr)
+    done = subprocess.run(
+        command,
+        input=lines,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode and fails_with in done.stderr if fails_with else not done.returncode, (
+        words,
+        done.stderr,
+    )
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
@@ -89,12 +107,25 @@ def backup(command, options="", **more):
 def put_stray(path):
     """Stores an object as another program would. The path is percent-encoded."""
     url = f"{os.environ['AWS_ENDPOINT_URL']}/{REPOSITORY.removeprefix('s3://')}/{path}"
-    signed = ["--aws-sigv4", "aws:amz:garage:s3", "--user", f"{KEY}:{SECRET}", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+    signed = [
+        "--aws-sigv4",
+        "aws:amz:garage:s3",
+        "--user",
+        f"{KEY}:{SECRET}",
+        "-H",
+        "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+    ]
     subprocess.run(["curl", "-sSf", *signed, "-X", "PUT", "--data", "{}", url], check=True)
 
 
 def write(keys):
-    shoal("import cache", lines="".join(json.dumps({"key": str(key), "value": {"json": os.urandom(500).hex()}}) + "\n" for key in keys))
+    shoal(
+        "import cache",
+        lines="".join(
+            json.dumps({"key": str(key), "value": {"json": os.urandom(500).hex()}}) + "\n"
+            for key in keys
+        ),
+    )
 
 
 def records(keyspace):
@@ -112,7 +143,9 @@ def test(garage):
     write(range(10_000))
     # After this scan all replicas have all records.
     shoal("export cache --r 3")
-    with cluster.Process(".", cluster.Cluster.program, "backup", "create", REPOSITORY, "--part-bytes", "20000") as killed:
+    with cluster.Process(
+        ".", cluster.Cluster.program, "backup", "create", REPOSITORY, "--part-bytes", "20000"
+    ) as killed:
         while not any(listed["records"] for listed in backup("list")):
             assert killed.process.poll() is None
         killed.process.send_signal(signal.SIGKILL)
@@ -128,7 +161,11 @@ def test(garage):
     shoal("del cache/1")
     (changes,) = backup("create")
     share = changes["stored_bytes"] / full["stored_bytes"]
-    assert (changes["parent"], changes["records"], changes["deleted"]) == (full["id"], 100, 1) and share <= 0.03, changes
+    assert (changes["parent"], changes["records"], changes["deleted"]) == (
+        full["id"],
+        100,
+        1,
+    ) and share <= 0.03, changes
     print(f"ok: after 1 % has changed, a backup stores {share:.4f} of a full one")
 
     shoal(f"restore {REPOSITORY} --keyspace cache --into copy")
@@ -143,17 +180,36 @@ def test(garage):
 
     assert backup("prune", "--keep-full 1")[0]["backups"] == [full["id"], changes["id"]]
     assert backup("prune", "--keep-full 1")[0]["stored_bytes"] == 0
-    assert [(listed["id"], listed["status"]) for listed in backup("verify", "--all")] == [(second["id"], "complete")]
+    assert [(listed["id"], listed["status"]) for listed in backup("verify", "--all")] == [
+        (second["id"], "complete")
+    ]
     print("ok: the old chain is pruned")
 
 
 if __name__ == "__main__":
-    for name in [name for name in os.environ if name.startswith(("AWS_", "SHOAL_")) or name.lower().endswith("_proxy")]:
+    for name in [
+        name
+        for name in os.environ
+        if name.startswith(("AWS_", "SHOAL_")) or name.lower().endswith("_proxy")
+    ]:
         del os.environ[name]
-    with tempfile.TemporaryDirectory() as place, cluster.Cluster(place), Garage(pathlib.Path(place)) as server:
+    with (
+        tempfile.TemporaryDirectory() as place,
+        cluster.Cluster(place),
+        Garage(pathlib.Path(place)) as server,
+    ):
         os.chdir(place)
         server.make_bucket()
-        os.environ.update(AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET, AWS_REGION="garage", XDG_STATE_HOME=place)
+        os.environ.update(
+            AWS_ACCESS_KEY_ID=KEY,
+            AWS_SECRET_ACCESS_KEY=SECRET,
+            AWS_REGION="garage",
+            XDG_STATE_HOME=place,
+        )
         # As in the container image, there are no CA certificates.
-        os.environ.update(AWS_ENDPOINT_URL=f"http://127.0.0.1:{server.port}", SSL_CERT_FILE=os.devnull, SSL_CERT_DIR="none")
+        os.environ.update(
+            AWS_ENDPOINT_URL=f"http://127.0.0.1:{server.port}",
+            SSL_CERT_FILE=os.devnull,
+            SSL_CERT_DIR="none",
+        )
         test(server)

@@ -31,7 +31,12 @@ class Files(unittest.TestCase):
             # systemd checks that the program exists.
             path = pathlib.Path(place, "shoal.service")
             path.write_text(unit.replace("/usr/local/bin/shoal", str(cluster.Cluster.program)))
-            said = subprocess.run(["systemd-analyze", "verify", "--man=no", path], capture_output=True, text=True, check=False)
+            said = subprocess.run(
+                ["systemd-analyze", "verify", "--man=no", path],
+                capture_output=True,
+                text=True,
+                check=False,
+            )
         self.assertEqual((said.returncode, said.stdout + said.stderr), (0, ""))
 
     def test_alerts_fire_when_they_should_and_name_an_existing_runbook(self):
@@ -43,14 +48,28 @@ class Files(unittest.TestCase):
 
     def test_no_panels_of_the_dashboard_overlap(self):
         boxes = [panel["gridPos"] for panel in dashboard_panels()]
-        cells = [(box["x"] + x, box["y"] + y) for box in boxes for x in range(box["w"]) for y in range(box["h"])]
+        cells = [
+            (box["x"] + x, box["y"] + y)
+            for box in boxes
+            for x in range(box["w"])
+            for y in range(box["h"])
+        ]
         self.assertEqual(len(cells), len(set(cells)))
 
     def test_prometheus_finds_all_metrics_of_alerts_and_dashboard_in_a_cluster(self):
-        panels = [target["expr"] for panel in dashboard_panels() for target in panel.get("targets", [])]
-        panels = [expr.replace("$job", "shoal").replace("$__rate_interval", "1m") for expr in panels]
-        metrics = set(re.findall(r"shoal_\w+", " ".join(panels) + (PROMETHEUS / "alerts.yml").read_text()))
-        with tempfile.TemporaryDirectory() as place, cluster.Cluster(place, "--regions", "eu,us", "--nodes", "3") as shoal:
+        panels = [
+            target["expr"] for panel in dashboard_panels() for target in panel.get("targets", [])
+        ]
+        panels = [
+            expr.replace("$job", "shoal").replace("$__rate_interval", "1m") for expr in panels
+        ]
+        metrics = set(
+            re.findall(r"shoal_\w+", " ".join(panels) + (PROMETHEUS / "alerts.yml").read_text())
+        )
+        with (
+            tempfile.TemporaryDirectory() as place,
+            cluster.Cluster(place, "--regions", "eu,us", "--nodes", "3") as shoal,
+        ):
             token = shoal.run("token", "create", "prometheus", "--grant", "read:*")
             shoal.run("put", "app/users/ada", "1", "--level", "each")
             shoal.run("get", "app/users/ada", "--level", "each")
@@ -71,14 +90,25 @@ class Files(unittest.TestCase):
                     request("POST", "/v1/data/app/shop/sold", {}, json.dumps({"counter_add": 1}))
                 events = request("GET", "/v1/data/app/shop/", {"Accept": "text/event-stream"})
                 first = next(line for line in events if line.startswith(b"data: "))
-                self.assertEqual(json.loads(first.removeprefix(b"data: "))["value"], len(shoal.addresses))
+                self.assertEqual(
+                    json.loads(first.removeprefix(b"data: "))["value"], len(shoal.addresses)
+                )
 
                 # The requests of a page that was loaded over TLS.
-                found = json.load(nginx.request("GET", "/shoal.json", {"Origin": f"https://{nginx.address}"}))
+                found = json.load(
+                    nginx.request("GET", "/shoal.json", {"Origin": f"https://{nginx.address}"})
+                )
                 socket = found["nodes"][0]["websocket"][0]
                 self.assertEqual(socket, f"wss://{nginx.address}/shoal/ws")
-                upgrade = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"}
-                upgrade |= {"Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==", "Origin": f"https://{nginx.address}"}
+                upgrade = {
+                    "Connection": "Upgrade",
+                    "Upgrade": "websocket",
+                    "Sec-WebSocket-Version": "13",
+                }
+                upgrade |= {
+                    "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==",
+                    "Origin": f"https://{nginx.address}",
+                }
                 self.assertEqual(nginx.request("GET", "/shoal/ws", upgrade).status, 101)
 
     def test_no_request_makes_the_proxy_refuse_other_clients(self):
@@ -88,9 +118,15 @@ class Files(unittest.TestCase):
             cluster.Nginx(place, DEPLOY / "nginx/shoal.conf", shoal.addresses) as nginx,
         ):
             # A node closes the connection at these requests, while nginx still sends the body.
-            for path, headers in [("/v1/<", {}), ("/v1", {f"x{number}": "1" for number in range(120)})]:
+            for path, headers in [
+                ("/v1/<", {}),
+                ("/v1", {f"x{number}": "1" for number in range(120)}),
+            ]:
                 for _ in shoal.addresses:
-                    self.assertIn(nginx.request("PUT", path, headers, bytes(2_900_000)).status, [400, 431, 502])
+                    self.assertIn(
+                        nginx.request("PUT", path, headers, bytes(2_900_000)).status,
+                        [400, 431, 502],
+                    )
                     self.assertEqual(nginx.request("GET", "/healthz", {}).status, 200)
             long_origin = {"Host": "127.0.0.1", "Origin": "a" * 8_000 + "://127.0.0.1"}
             self.assertEqual(nginx.request("GET", "/healthz", long_origin).status, 403)
@@ -103,15 +139,26 @@ class Files(unittest.TestCase):
                 # Each session makes the context larger, until the key is crowded.
                 for _ in range(256):
                     session = json.load(request("POST", "/v1/sessions", {}))["session"]
-                    request("POST", "/v1/data/app/shop/tags", {"Shoal-Session": f"{session}:1"}, json.dumps({"set_add": 1}))
-                response = request("GET", "/v1/data/app/shop/tags?r=3", {"Origin": f"https://{nginx.address}"})
+                    request(
+                        "POST",
+                        "/v1/data/app/shop/tags",
+                        {"Shoal-Session": f"{session}:1"},
+                        json.dumps({"set_add": 1}),
+                    )
+                response = request(
+                    "GET", "/v1/data/app/shop/tags?r=3", {"Origin": f"https://{nginx.address}"}
+                )
                 self.assertGreater(len(response.headers["Shoal-Context"]), 3 << 10)
 
 
 def request_with(nginx, token, method, path, headers, body=None):
     """Returns the successful response to a request with a token."""
     # A majority of the nodes accepts a new token at once, the others a moment later.
-    while (response := nginx.request(method, path, headers | {"Authorization": f"Bearer {token}"}, body)).status == 401:
+    while (
+        response := nginx.request(
+            method, path, headers | {"Authorization": f"Bearer {token}"}, body
+        )
+    ).status == 401:
         response.close()
     assert response.status < 300, (method, path, response.status)
     return response

@@ -71,11 +71,25 @@ class Orders:
     def place(self, customer: str, order_id: str, items: list[dict[str, Any]]) -> None:
         """Reserves the items and stores the order, or raises `OutOfStock`. After any other error, call it again with the same id."""
         cents = sum(item["cents"] * item["quantity"] for item in items)
-        order = {"status": "open", "placed_at": order_id.partition("_")[0], "items": items, "cents": cents, "paid_cents": 0}
+        order = {
+            "status": "open",
+            "placed_at": order_id.partition("_")[0],
+            "items": items,
+            "cents": cents,
+            "paid_cents": 0,
+        }
         wanted = quantities(items)
-        reservations = [{"at": Address(STOCK, sku), "add": -quantity, "least": 0} for sku, quantity in wanted.items()]
+        reservations = [
+            {"at": Address(STOCK, sku), "add": -quantity, "least": 0}
+            for sku, quantity in wanted.items()
+        ]
         try:
-            self.shoal.commit([*reservations, {"at": Address(KEYSPACE, customer, order_id), "put": order, "if_absent": True}])
+            self.shoal.commit(
+                [
+                    *reservations,
+                    {"at": Address(KEYSPACE, customer, order_id), "put": order, "if_absent": True},
+                ]
+            )
         except ShoalError as error:
             codes = {unmet["code"] for unmet in error.unmet}
             if codes == {"too_little"}:
@@ -97,7 +111,11 @@ class Orders:
 
     def ship(self, customer: str, order_id: str, parcel: str) -> None:
         """Marks an open order as shipped, or raises `unmatched` or `absent`. One key needs no transaction."""
-        self.shoal.patch(Address(KEYSPACE, customer, order_id), {"status": "shipped", "parcel": parcel}, where={"status": "open"})
+        self.shoal.patch(
+            Address(KEYSPACE, customer, order_id),
+            {"status": "shipped", "parcel": parcel},
+            where={"status": "open"},
+        )
 
     def cancel(self, customer: str, order_id: str) -> bool:
         """Deletes an order and returns its items to the stock. Returns false if it is shipped or gone."""
@@ -117,20 +135,32 @@ class Orders:
 
     def open_of(self, customer: str) -> Iterator[Document]:
         """Yields the open orders of a customer, the oldest first, by the index of `status` and `placed_at`."""
-        return self.shoal.find(Address(KEYSPACE, customer), where={"status": "open"}, order="placed_at")
+        return self.shoal.find(
+            Address(KEYSPACE, customer), where={"status": "open"}, order="placed_at"
+        )
 
     def owed_cents(self, customer: str) -> int:
         """Returns what a customer has yet to pay. The nodes add up the orders, and send only the sums."""
         sums = self.shoal.aggregate(Address(KEYSPACE, customer), sum=["cents", "paid_cents"]).sum
         return int(sums["cents"] - sums["paid_cents"])
 
-    def history(self, customer: str, since: datetime, limit: int, cursor: str | None = None) -> Page[Document]:
+    def history(
+        self, customer: str, since: datetime, limit: int, cursor: str | None = None
+    ) -> Page[Document]:
         """Returns a page of a customer's orders, the newest first. Put its cursor into the link to the next page."""
-        return self.shoal.find_page(Address(KEYSPACE, customer), from_=timestamp(since), reverse=True, limit=limit, cursor=cursor)
+        return self.shoal.find_page(
+            Address(KEYSPACE, customer),
+            from_=timestamp(since),
+            reverse=True,
+            limit=limit,
+            cursor=cursor,
+        )
 
     def since(self, time: datetime) -> Iterator[Document]:
         """Yields the orders of all customers, by the index of `placed_at`. This asks all partitions, so it is meant for reports."""
-        return self.shoal.find(KEYSPACE, where={"placed_at": {"ge": timestamp(time)}}, order="placed_at")
+        return self.shoal.find(
+            KEYSPACE, where={"placed_at": {"ge": timestamp(time)}}, order="placed_at"
+        )
 
 
 def main(shoal: Client) -> None:
@@ -138,11 +168,19 @@ def main(shoal: Client) -> None:
         print(title)
         for row in rows:
             order = row.value
-            print(" ", order["placed_at"][:10], row.collection, order["status"], f"paid {order['paid_cents']} of {order['cents']}")
+            print(
+                " ",
+                order["placed_at"][:10],
+                row.collection,
+                order["status"],
+                f"paid {order['paid_cents']} of {order['cents']}",
+            )
 
     orders = Orders(shoal)
     orders.set_up()
-    monday, tuesday, wednesday, thursday = (datetime(2026, 3, 2, tzinfo=timezone.utc) + timedelta(days) for days in range(4))
+    monday, tuesday, wednesday, thursday = (
+        datetime(2026, 3, 2, tzinfo=timezone.utc) + timedelta(days) for days in range(4)
+    )
 
     def two_lamps(customer: str, day: datetime) -> str:
         order_id = orders.new_id(day)

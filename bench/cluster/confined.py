@@ -45,7 +45,13 @@ class ConfinedServers(Servers):
     def start(self, index, variables=()):
         group = control_group(f"shoal-bench-{os.getpid()}-{index}", self.memory_bytes)
         self.groups.add(group)
-        self.under = ["sh", "-c", 'echo $$ >"$0" && exec env "$@"', group / "cgroup.procs", *variables]
+        self.under = [
+            "sh",
+            "-c",
+            'echo $$ >"$0" && exec env "$@"',
+            group / "cgroup.procs",
+            *variables,
+        ]
         super().start(index)
         self.wait_until(lambda: self.request(index, "/healthz"))
 
@@ -63,7 +69,11 @@ class ConfinedServers(Servers):
         """Runs a `shoal` command that must succeed, and returns its last line of JSON."""
         command = self.begin("--json", "--timeout", WAIT_SECONDS, *arguments)
         out = command.communicate()[0]
-        return json.loads(out.splitlines()[-1]) if command.returncode == 0 else fail(f"`shoal {arguments[0]}` has failed")
+        return (
+            json.loads(out.splitlines()[-1])
+            if command.returncode == 0
+            else fail(f"`shoal {arguments[0]}` has failed")
+        )
 
     def load(self, place, records):
         """Streams pairs of key and JSON into `KEYSPACE` or `KEYSPACE/COLLECTION`. Returns their bytes."""
@@ -71,7 +81,16 @@ class ConfinedServers(Servers):
         progress, total = self.directory / "import-progress", 0
         progress.unlink(missing_ok=True)
         options = ["--resume", progress, *(["--collection", *collection] if collection else [])]
-        command = self.begin("--json", "--timeout", WAIT_SECONDS, "import", keyspace, *options, stdin=subprocess.PIPE, bufsize=1 << 16)
+        command = self.begin(
+            "--json",
+            "--timeout",
+            WAIT_SECONDS,
+            "import",
+            keyspace,
+            *options,
+            stdin=subprocess.PIPE,
+            bufsize=1 << 16,
+        )
         for key, value in records:
             command.stdin.write(f'{{"key":"{key}","value":{{"json":{value}}}}}\n'.encode())
             total += len(key) + len(value)
@@ -79,11 +98,16 @@ class ConfinedServers(Servers):
         return total if command.returncode == 0 else fail("`shoal import` has failed")
 
     def connect(self, index):
-        return contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.ports[index], timeout=WAIT_SECONDS))
+        return contextlib.closing(
+            http.client.HTTPConnection("127.0.0.1", self.ports[index], timeout=WAIT_SECONDS)
+        )
 
     def request(self, index, path, body=None):
         """Returns the body of a successful response, otherwise `None`."""
-        with self.connect(index) as connection, contextlib.suppress(OSError, http.client.HTTPException):
+        with (
+            self.connect(index) as connection,
+            contextlib.suppress(OSError, http.client.HTTPException),
+        ):
             connection.request("POST" if body else "GET", path, body)
             response = connection.getresponse()
             return response.read().decode() if response.status == 200 else None
@@ -91,17 +115,30 @@ class ConfinedServers(Servers):
     def metric(self, index, name):
         """Returns the sum of a metric over its labels."""
         lines = self.wait_until(lambda: self.request(index, "/metrics")).splitlines()
-        values = [float(line.split()[-1]) for line in lines if line.startswith((f"shoal_{name} ", f"shoal_{name}{{"))]
+        values = [
+            float(line.split()[-1])
+            for line in lines
+            if line.startswith((f"shoal_{name} ", f"shoal_{name}{{"))
+        ]
         return sum(values) if values else fail(f"there is no metric {name}")
 
     def usage(self, index, since=NO_USAGE):
         process = pathlib.Path(f"/proc/{self.processes[index].pid}")
         ticks = sum(map(int, (process / "stat").read_text().rsplit(")", 1)[1].split()[11:13]))
         io = dict(line.split(": ") for line in (process / "io").read_text().splitlines())
-        return Usage(ticks / os.sysconf("SC_CLK_TCK") - since.cpu, int(io["read_bytes"]) - since.read, int(io["write_bytes"]) - since.written)
+        return Usage(
+            ticks / os.sysconf("SC_CLK_TCK") - since.cpu,
+            int(io["read_bytes"]) - since.read,
+            int(io["write_bytes"]) - since.written,
+        )
 
     def peak_memory_bytes(self, index):
-        return 1024 * int(pathlib.Path(f"/proc/{self.processes[index].pid}/status").read_text().split("VmHWM:")[1].split()[0])
+        return 1024 * int(
+            pathlib.Path(f"/proc/{self.processes[index].pid}/status")
+            .read_text()
+            .split("VmHWM:")[1]
+            .split()[0]
+        )
 
     def evict(self, index):
         """Removes a node's files from the page cache."""
@@ -127,7 +164,9 @@ class ConfinedServers(Servers):
 
     def is_repaired(self, index):
         """Returns whether a node has caught up, and has compared all partitions with all other replicas since its start."""
-        return self.request(index, "/readyz") and not self.metric(index, "repair_partitions_never_clean")
+        return self.request(index, "/readyz") and not self.metric(
+            index, "repair_partitions_never_clean"
+        )
 
     def is_quiet(self):
         """Returns whether the nodes leave the disk nearly alone for three seconds."""
@@ -163,11 +202,19 @@ class SteadyWriter(threading.Thread):
     def run(self):
         while not self.stopping.wait(0.25):
             change = lambda value: f'"put":{value}' if value else '"delete":true'
-            writes = [f'{{"at":"{at}",{change(value)}}}' for at, value in self.batch(self.next).items()]
+            writes = [
+                f'{{"at":"{at}",{change(value)}}}' for at, value in self.batch(self.next).items()
+            ]
             for attempt in itertools.count(self.next):
                 nodes = self.servers.running()
-                if body := self.servers.request(nodes[attempt % len(nodes)], "/v1/batch", f"[{','.join(writes)}]"):
-                    writes = [write for write, response in zip(writes, json.loads(body), strict=True) if response["status"] != 200]
+                if body := self.servers.request(
+                    nodes[attempt % len(nodes)], "/v1/batch", f"[{','.join(writes)}]"
+                ):
+                    writes = [
+                        write
+                        for write, response in zip(writes, json.loads(body), strict=True)
+                        if response["status"] != 200
+                    ]
                 if not writes:
                     break
                 self.repeated_count += len(writes)
@@ -179,9 +226,20 @@ class SteadyWriter(threading.Thread):
 def control_group(name, memory_bytes):
     root = pathlib.Path("/sys/fs/cgroup")
     # With version 1, the group can lie below that of this process, and so stays within its limit.
-    own = [line.split(":memory:/")[1] for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines() if ":memory:/" in line]
-    group = pathlib.Path(os.environ.get("BENCH_CGROUP", root / "memory" / own[0] if own else root)) / name
-    limits = {"memory.limit_in_bytes": memory_bytes, "memory.swappiness": 0} if own else {"memory.max": memory_bytes, "memory.swap.max": 0}
+    own = [
+        line.split(":memory:/")[1]
+        for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines()
+        if ":memory:/" in line
+    ]
+    group = (
+        pathlib.Path(os.environ.get("BENCH_CGROUP", root / "memory" / own[0] if own else root))
+        / name
+    )
+    limits = (
+        {"memory.limit_in_bytes": memory_bytes, "memory.swappiness": 0}
+        if own
+        else {"memory.max": memory_bytes, "memory.swap.max": 0}
+    )
     try:
         group.mkdir(exist_ok=True)
         for file, value in limits.items():

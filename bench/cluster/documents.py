@@ -17,14 +17,24 @@ def documents(binary, records=1_000_000):
     with cluster(binary, 3) as servers:
         measure("Shoal", Shoal(servers), records)
     with postgres(CLIENTS) as servers:
-        measure(f"PostgreSQL {servers.sql('SHOW server_version').split()[0]}", Postgres(servers), records)
+        measure(
+            f"PostgreSQL {servers.sql('SHOW server_version').split()[0]}",
+            Postgres(servers),
+            records,
+        )
 
 
 def measure(name, system, records):
     print(f"{name:52}CPU us of all servers, and the median of their ratios", flush=True)
-    compare("put, with an index / without", system.puts("indexed", True), system.puts("plain", False))
+    compare(
+        "put, with an index / without", system.puts("indexed", True), system.puts("plain", False)
+    )
     compare("patch of 10 fields / of 1", system.patches("wide", 10), system.patches("narrow", 1))
-    compare(f"20 rows by index, from {records} / from {FEW}", system.finds("many", records), system.finds("few", FEW))
+    compare(
+        f"20 rows by index, from {records} / from {FEW}",
+        system.finds("many", records),
+        system.finds("few", FEW),
+    )
 
 
 def compare(name, *loads):
@@ -32,7 +42,10 @@ def compare(name, *loads):
     rounds = [[load() for load in loads] for _ in range(1 + ROUNDS)][1:]
     first, second = map(statistics.median, zip(*rounds))
     ratios = [one / other for one, other in rounds]
-    print(f"  {name:50}{first:6.0f} / {second:<6.0f}{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
+    print(
+        f"  {name:50}{first:6.0f} / {second:<6.0f}{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
+        flush=True,
+    )
 
 
 class Shoal:
@@ -51,7 +64,19 @@ class Shoal:
         return self.load(name, count, True, "find")
 
     def load(self, name, count, is_indexed, mix, *options):
-        options = ["--keyspace", name, "--collections", 1, "--keys", count, "--distribution", "uniform", "--mix", mix, *options]
+        options = [
+            "--keyspace",
+            name,
+            "--collections",
+            1,
+            "--keys",
+            count,
+            "--distribution",
+            "uniform",
+            "--mix",
+            mix,
+            *options,
+        ]
         self.must("keyspace", "create", name, "--conflict", "lww")
         if is_indexed:
             self.must("index", "create", f"{name}/bench-0", "f0", "--wait")
@@ -62,8 +87,14 @@ class Shoal:
                 # Memtables list their terms only for an index that is in use.
                 for node in range(3):
                     self.must("find", f"{name}/bench-0", "--order", "f0", "--limit", 1, index=node)
-            phase = bench(self.servers, *options, "--clients", CLIENTS, "--seconds", SECONDS, "--filled")[mix]
-            return fail(f"{phase['errors']} requests have failed") if phase["errors"] else phase["nodes_cpu_us_per_op"]
+            phase = bench(
+                self.servers, *options, "--clients", CLIENTS, "--seconds", SECONDS, "--filled"
+            )[mix]
+            return (
+                fail(f"{phase['errors']} requests have failed")
+                if phase["errors"]
+                else phase["nodes_cpu_us_per_op"]
+            )
 
         return run
 
@@ -80,24 +111,40 @@ class Postgres:
 
     def puts(self, name, is_indexed):
         value = "jsonb_build_object('f0', (:number)::bigint, 'pad', repeat('x', 230))"
-        return self.load(name, FEW, is_indexed, f"UPDATE {name} SET document = {value} WHERE key = :key")
+        return self.load(
+            name, FEW, is_indexed, f"UPDATE {name} SET document = {value} WHERE key = :key"
+        )
 
     def patches(self, name, fields_count):
         patch = fields(fields_count, "(:number)::bigint")
-        return self.load(name, FEW, False, f"UPDATE {name} SET document = document || {patch} WHERE key = :key")
+        return self.load(
+            name, FEW, False, f"UPDATE {name} SET document = document || {patch} WHERE key = :key"
+        )
 
     def finds(self, name, count):
         field = "(document -> 'f0')"
-        return self.load(name, count, True, f"SELECT * FROM {name} WHERE {field} >= to_jsonb((:number)::bigint) ORDER BY {field}, key LIMIT 20")
+        return self.load(
+            name,
+            count,
+            True,
+            f"SELECT * FROM {name} WHERE {field} >= to_jsonb((:number)::bigint) ORDER BY {field}, key LIMIT 20",
+        )
 
     def load(self, name, count, is_indexed, statement):
         servers = self.servers
-        servers.sql(f"CREATE TABLE {name} (key text PRIMARY KEY, document jsonb NOT NULL)", check=True)
-        servers.sql(f"INSERT INTO {name} SELECT generate_series(1, {count}), {fields(10, '(random() * 2 ^ 32)::bigint')}", check=True)
+        servers.sql(
+            f"CREATE TABLE {name} (key text PRIMARY KEY, document jsonb NOT NULL)", check=True
+        )
+        servers.sql(
+            f"INSERT INTO {name} SELECT generate_series(1, {count}), {fields(10, '(random() * 2 ^ 32)::bigint')}",
+            check=True,
+        )
         if is_indexed:
             servers.sql(f"CREATE INDEX ON {name} ((document -> 'f0'), key)", check=True)
         servers.sql(f"VACUUM ANALYZE {name}", check=True)
-        return lambda: servers.cpu_us(f"\\set key random(1, {count})\n\\set number random(0, {1 << 32})\n{statement}", SECONDS)
+        return lambda: servers.cpu_us(
+            f"\\set key random(1, {count})\n\\set number random(0, {1 << 32})\n{statement}", SECONDS
+        )
 
 
 def fields(count, value):

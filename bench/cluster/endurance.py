@@ -25,7 +25,9 @@ EXPORTED = re.compile(r'"key":"([^"]+)".*?"json":(.*"note":"[a-z ]*"})')
 
 
 def endurance(binary, records=10_000_000, memory_mib=1024, directory=None):
-    directory = directory or fail("endurance needs --directory, in which an interrupted run continues")
+    directory = directory or fail(
+        "endurance needs --directory, in which an interrupted run continues"
+    )
     directory.mkdir(parents=True, exist_ok=True)
     require_space(directory, 3_600 * records - allocated_bytes(directory))
     ledger = Ledger(directory / "ledger.json", records)
@@ -33,7 +35,9 @@ def endurance(binary, records=10_000_000, memory_mib=1024, directory=None):
 
     def on_cluster(name, phases):
         """Runs the unfinished phases, and deletes the cluster."""
-        if phases := {title: phase for title, phase in phases.items() if title not in ledger["phases"]}:
+        if phases := {
+            title: phase for title, phase in phases.items() if title not in ledger["phases"]
+        }:
             with ConfinedServers(binary, directory / name, memory_mib << 20) as servers:
                 servers.start_all()
                 if servers.data_dir(3).exists():
@@ -45,7 +49,9 @@ def endurance(binary, records=10_000_000, memory_mib=1024, directory=None):
 
     def under_writes(phase):
         def run(servers):
-            with SteadyWriter(servers, batch, ledger["batches"], lambda count: ledger.note(batches=count)) as writer:
+            with SteadyWriter(
+                servers, batch, ledger["batches"], lambda count: ledger.note(batches=count)
+            ) as writer:
                 outcome = phase(servers)
             return f"{outcome}; {writer.repeated_count} writes were repeated"
 
@@ -72,7 +78,14 @@ def endurance(binary, records=10_000_000, memory_mib=1024, directory=None):
 
 class Ledger(dict):
     def __init__(self, path, records):
-        new = {"records": records, "loaded": 0, "bytes": 0, "checksum": 0, "batches": 0, "phases": {}}
+        new = {
+            "records": records,
+            "loaded": 0,
+            "bytes": 0,
+            "checksum": 0,
+            "batches": 0,
+            "phases": {},
+        }
         super().__init__(json.loads(path.read_text()) if path.exists() else new)
         self.path, self.lock = path, threading.Lock()
         if self["records"] != records:
@@ -88,7 +101,9 @@ class Ledger(dict):
 def run_phase(servers, ledger, title, phase):
     began = time.monotonic()
     outcome = phase(servers)
-    disks = " ".join(f"{allocated_bytes(servers.data_dir(index)) / 1e9:.1f}" for index in servers.running())
+    disks = " ".join(
+        f"{allocated_bytes(servers.data_dir(index)) / 1e9:.1f}" for index in servers.running()
+    )
     peak = max(map(servers.peak_memory_bytes, servers.running())) >> 20
     line = f"{title}: {time.monotonic() - began:.0f} s; disks {disks} GB; peak memory {peak} MiB; {outcome}"
     ledger.note(phases={**ledger["phases"], title: line})
@@ -99,12 +114,16 @@ def batch(number):
     """Returns 20 new records, and changes and deletes of records from half as far into the run. Their numbers are negative."""
     records = lambda of: range(-20 * (of + 1), -20 * of)
     *changed, deleted = records(number // 2)[5 * (number % 2) :][:5]
-    writes = {one: orders.order(one, version=number) for one in (*records(number), *changed)} | {deleted: None}
+    writes = {one: orders.order(one, version=number) for one in (*records(number), *changed)} | {
+        deleted: None
+    }
     return {f"{PLACES[one % 2]}/{orders.key(one)}": value for one, value in writes.items()}
 
 
 def checksum(address, value):
-    return int.from_bytes(hashlib.blake2b(f"{address} {value}".encode(), digest_size=16).digest(), "big")
+    return int.from_bytes(
+        hashlib.blake2b(f"{address} {value}".encode(), digest_size=16).digest(), "big"
+    )
 
 
 def create_keyspaces(servers):
@@ -116,15 +135,25 @@ def create_keyspaces(servers):
 def load(servers, ledger):
     def records(place, numbers, checksums):
         for number in numbers:
-            key, value = f"{(number << 32) // ledger['records']:08x}{orders.key(number)[8:]}", orders.order(number)
+            key, value = (
+                f"{(number << 32) // ledger['records']:08x}{orders.key(number)[8:]}",
+                orders.order(number),
+            )
             checksums.append(checksum(f"{place}/{key}", value))
             yield key, value
 
     resumed_at = ledger["loaded"]
     while step := range(ledger["loaded"], ledger["records"])[:LOAD_STEP]:
         checksums = []
-        size = sum(servers.load(place, records(place, step[index::2], checksums)) for index, place in enumerate(PLACES))
-        ledger.note(loaded=step.stop, bytes=ledger["bytes"] + size, checksum=ledger["checksum"] + sum(checksums))
+        size = sum(
+            servers.load(place, records(place, step[index::2], checksums))
+            for index, place in enumerate(PLACES)
+        )
+        ledger.note(
+            loaded=step.stop,
+            bytes=ledger["bytes"] + size,
+            checksum=ledger["checksum"] + sum(checksums),
+        )
     return f"records {resumed_at} to {ledger['loaded']}, {ledger['bytes'] / 1e9:.2f} GB in all"
 
 
@@ -146,18 +175,25 @@ def wipe_node(servers, ledger):
         servers.wipe(2)
         ledger.note(is_wiped=True)
         servers.start(2)
-    servers.wait_until(lambda: servers.metric(2, "live_rows") >= ledger["records"] and servers.is_repaired(2))
+    servers.wait_until(
+        lambda: servers.metric(2, "live_rows") >= ledger["records"] and servers.is_repaired(2)
+    )
     return received(servers, 2)
 
 
 def join_node(servers):
     def has_joined():
         status = servers.must("cluster", "status")
-        return len(status["active"]) == 1 and sum(node["partitions_after"] > 0 for node in status["nodes"]) == 4
+        return (
+            len(status["active"]) == 1
+            and sum(node["partitions_after"] > 0 for node in status["nodes"]) == 4
+        )
 
     if len(servers.running()) == 3:
         servers.start(servers.add())
-    servers.wait_until(lambda: servers.is_repaired(3) and servers.metric(3, "layouts") == 1 and has_joined())
+    servers.wait_until(
+        lambda: servers.is_repaired(3) and servers.metric(3, "layouts") == 1 and has_joined()
+    )
     return received(servers, 3)
 
 
@@ -177,7 +213,9 @@ def verify(servers, ledger):
     """Reads all records. Those of the steady writer are compared one by one, and the others by their number and checksum."""
     expected = {}
     for number in range(ledger["batches"]):
-        expected |= {address: value and checksum(address, value) for address, value in batch(number).items()}
+        expected |= {
+            address: value and checksum(address, value) for address, value in batch(number).items()
+        }
 
     found, loaded, loaded_checksum = {}, 0, 0
     for place in PLACES:
@@ -195,5 +233,7 @@ def verify(servers, ledger):
     if wrong := [address for address, value in expected.items() if found.get(address) != value]:
         fail(f"{len(wrong)} keys lack their last acknowledged write, such as {wrong[0]}")
     if (loaded, loaded_checksum) != (ledger["loaded"], ledger["checksum"]):
-        fail(f"the loaded records differ from the ledger: {loaded} were found, and {ledger['loaded']} acknowledged")
+        fail(
+            f"the loaded records differ from the ledger: {loaded} were found, and {ledger['loaded']} acknowledged"
+        )
     return f"all {loaded} loaded and {len(found)} steadily written records are right, and {len(expected) - len(found)} deleted ones absent"

@@ -26,7 +26,10 @@ def cluster(binary, count, limits="", under=(), regions=None, settings=""):
             servers.advertised = Relays(dict(zip(servers.ports, regions)), REGIONS_SECONDS).ports
         servers.start_all()
         began = time.monotonic()
-        while servers.run("keyspace", "create", "cache", "--conflict", "lww", "--layout", "key") is None:
+        while (
+            servers.run("keyspace", "create", "cache", "--conflict", "lww", "--layout", "key")
+            is None
+        ):
             if time.monotonic() - began > WAIT_SECONDS:
                 fail(f"{count} nodes do not serve after {WAIT_SECONDS} s")
         yield servers
@@ -59,10 +62,18 @@ def bench(servers, *arguments, index=0):
 def builds_ratios(binary, against):
     """Returns for puts and gets the ratios of throughput and of CPU time between two builds, one pair for each round."""
     ratios = {}
-    with cluster(binary, 3) as first, cluster(against, 3) as second, concurrent.futures.ThreadPoolExecutor() as pool:
-        load = lambda servers: bench(servers, "--mix", "put,get", "--clients", 64, "--keys", 2_000, "--seconds", 3)
+    with (
+        cluster(binary, 3) as first,
+        cluster(against, 3) as second,
+        concurrent.futures.ThreadPoolExecutor() as pool,
+    ):
+        load = lambda servers: bench(
+            servers, "--mix", "put,get", "--clients", 64, "--keys", 2_000, "--seconds", 3
+        )
         rounds = [list(pool.map(load, [first, second])) for _ in range(9)]
     for results in rounds:
         for op, own in results[0].items():
-            ratios.setdefault(op, []).append([own[name] / results[1][op][name] for name in ("ops_per_s", "nodes_cpu_us_per_op")])
+            ratios.setdefault(op, []).append(
+                [own[name] / results[1][op][name] for name in ("ops_per_s", "nodes_cpu_us_per_op")]
+            )
     return ratios

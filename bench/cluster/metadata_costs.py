@@ -28,10 +28,17 @@ def measure(name, action):
 
 def metadata(binary):
     with cluster(binary, NODES) as servers:
-        token = (servers.run("token", "create", "bench", "--grant", "admin:*") or fail("no token"))[0]["token"]
+        token = (servers.run("token", "create", "bench", "--grant", "admin:*") or fail("no token"))[
+            0
+        ]["token"]
 
         def create(number):
-            request(servers.ports[0], token, f"PUT /v1/keyspaces/tenant-{number:05}", {"conflict": "lww"})
+            request(
+                servers.ports[0],
+                token,
+                f"PUT /v1/keyspaces/tenant-{number:05}",
+                {"conflict": "lww"},
+            )
 
         def layouts():
             return (servers.run("cluster", "status") or fail("no status"))[0]["active"]
@@ -49,6 +56,10 @@ def metadata(binary):
             list(pool.map(create, range(1, KEYSPACES)))
         # A new cluster first compares all its partitions.
         time.sleep(WAIT_SECONDS)
-        actions = {"nothing": lambda: None, "create a keyspace": lambda: create(KEYSPACES), "join without data": join}
+        actions = {
+            "nothing": lambda: None,
+            "create a keyspace": lambda: create(KEYSPACES),
+            "join without data": join,
+        }
         lines = [measure(name, action) for name, action in actions.items()]
     table(["CHANGE", "LOOPBACK MB", "SECONDS"], lines)

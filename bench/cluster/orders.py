@@ -17,8 +17,12 @@ def key(number):
 def order(number, version=0):
     words, articles, times = vocabulary()
     noise = hashlib.shake_128(b"%d.%d" % (number, version)).digest(148)
-    phone, status, created, updated, house, postal_code, total, items_count, note_count, *items = struct.unpack_from("<16I", noise, 32)
-    first, last, mailbox, host, street, city, *note = [words[index] for index in struct.unpack_from("<26H", noise, 96)]
+    phone, status, created, updated, house, postal_code, total, items_count, note_count, *items = (
+        struct.unpack_from("<16I", noise, 32)
+    )
+    first, last, mailbox, host, street, city, *note = [
+        words[index] for index in struct.unpack_from("<26H", noise, 96)
+    ]
     items = ",".join([articles[item % len(articles)] for item in items[: 2 + items_count % 6]])
     return (
         f'{{"customer":{{"id":"{uuid(noise[:16])}","name":"{first} {last}","email":"{mailbox}@{host}.example","phone":"+49{phone}"}},'
@@ -40,7 +44,10 @@ def vocabulary():
     """Returns 65,536 words with repetitions, the articles, and the times."""
     draw = random.Random(1).random
     below = lambda bound: int(draw() * bound)
-    distinct = ["".join("bcdfghklmnprstvw"[below(16)] + "aeiou"[below(5)] for _ in range(2 + below(3))) for _ in range(1 << 13)]
+    distinct = [
+        "".join("bcdfghklmnprstvw"[below(16)] + "aeiou"[below(5)] for _ in range(2 + below(3)))
+        for _ in range(1 << 13)
+    ]
     words = [distinct[below(1 << below(14))] for _ in range(1 << 16)]
     word = lambda: words[below(len(words))]
     articles = [
@@ -48,5 +55,8 @@ def vocabulary():
         f'"unit_price":{below(300)}.{below(100):02},"tax_rate":0.19}}'
         for number in range(200_000)
     ]
-    times = [f"2026-{1 + below(12):02}-{1 + below(28):02}T{below(24):02}:{below(60):02}:{below(60):02}Z" for _ in range(200_000)]
+    times = [
+        f"2026-{1 + below(12):02}-{1 + below(28):02}T{below(24):02}:{below(60):02}:{below(60):02}Z"
+        for _ in range(200_000)
+    ]
     return words, articles, times

@@ -25,11 +25,28 @@ Query = collections.namedtuple("Query", "title path body sql reads_all", default
 
 RANGE = f"WHERE key >= '{FIRST_KEY}' ORDER BY key LIMIT 50"
 BY_SIZE = {"where": {"size": {"ge": 100}}, "order": "size", "limit": 20}
-BY_SIZE_SQL = "SELECT * FROM documents WHERE value -> 'size' >= '100' ORDER BY value -> 'size' LIMIT 20"
+BY_SIZE_SQL = (
+    "SELECT * FROM documents WHERE value -> 'size' >= '100' ORDER BY value -> 'size' LIMIT 20"
+)
 QUERIES = {
-    "get": Query("cached get", f"data/docs/all/{FIRST_KEY}?as=document", None, f"SELECT * FROM documents WHERE key = '{FIRST_KEY}'"),
-    "values": Query("50 plain values", f"data/plain/all/?from={FIRST_KEY}&limit=50", None, f"SELECT * FROM plain {RANGE}"),
-    "documents": Query("50 documents", f"data/docs/all/?from={FIRST_KEY}&limit=50&as=document", None, f"SELECT * FROM documents {RANGE}"),
+    "get": Query(
+        "cached get",
+        f"data/docs/all/{FIRST_KEY}?as=document",
+        None,
+        f"SELECT * FROM documents WHERE key = '{FIRST_KEY}'",
+    ),
+    "values": Query(
+        "50 plain values",
+        f"data/plain/all/?from={FIRST_KEY}&limit=50",
+        None,
+        f"SELECT * FROM plain {RANGE}",
+    ),
+    "documents": Query(
+        "50 documents",
+        f"data/docs/all/?from={FIRST_KEY}&limit=50&as=document",
+        None,
+        f"SELECT * FROM documents {RANGE}",
+    ),
     "index": Query("20 rows by index, in a collection", "query/docs/all", BY_SIZE, BY_SIZE_SQL),
     "across": Query("20 rows by index, across a keyspace", "query/spread", BY_SIZE, BY_SIZE_SQL),
     "in": Query(
@@ -45,7 +62,13 @@ QUERIES = {
         "SELECT * FROM documents WHERE value -> 'essential' = 'true' ORDER BY key",
         reads_all=True,
     ),
-    "count": Query("count, for each 1,000 rows", "query/docs/all", {"count": True}, "SELECT count(*) FROM documents", reads_all=True),
+    "count": Query(
+        "count, for each 1,000 rows",
+        "query/docs/all",
+        {"count": True},
+        "SELECT count(*) FROM documents",
+        reads_all=True,
+    ),
     "compound": Query(
         "two equal fields and an order",
         "query/docs/all",
@@ -68,31 +91,60 @@ def queries(binary, records=4_000, row=None, seconds=30):
     with cluster(binary, 3) as servers:
         shoal = Shoal(servers, documents, [row] if row else QUERIES)
         if row:
-            print(f"repeating `{row}` for {seconds} s; the nodes are {','.join(map(str, servers.pids()))}", flush=True)
+            print(
+                f"repeating `{row}` for {seconds} s; the nodes are {','.join(map(str, servers.pids()))}",
+                flush=True,
+            )
             print(f"{shoal.cpu_us(QUERIES[row], seconds):.0f} CPU us for each query")
             return
         results = {name: shoal.result(query) for name, query in QUERIES.items()}
-        rounds = [{name: shoal.cpu_us(query, PHASE_SECONDS) for name, query in QUERIES.items()} for _ in range(ROUNDS)]
+        rounds = [
+            {name: shoal.cpu_us(query, PHASE_SECONDS) for name, query in QUERIES.items()}
+            for _ in range(ROUNDS)
+        ]
 
     lines = []
     with postgres(1) as servers:
         fill_postgres(servers, documents)
         for name, query in QUERIES.items():
             found, examined = results[name]
-            expected = [line.split("|")[0].strip() for line in servers.sql(query.sql, check=True).splitlines()]
+            expected = [
+                line.split("|")[0].strip()
+                for line in servers.sql(query.sql, check=True).splitlines()
+            ]
             if found != expected:
                 fail(f"{name}: Shoal returns {found}, and PostgreSQL {expected}")
             scale = 1_000 / records if query.reads_all else 1
-            own, gets = statistics.median(one[name] for one in rounds), sorted(scale * one[name] / one["get"] for one in rounds)
-            cells = f"{statistics.median(gets):.1f}", f"{gets[0]:.1f} to {gets[-1]:.1f}", f"{scale * own:.0f}"
-            lines.append([name, query.title, *cells, f"{scale * servers.cpu_us(query.sql, 1):.0f}", examined or "-"])
-    table(["ROW", f"{records} DOCUMENTS", "GETS", "ROUNDS", "CPU us", "POSTGRESQL", "EXAMINED"], lines)
+            own, gets = (
+                statistics.median(one[name] for one in rounds),
+                sorted(scale * one[name] / one["get"] for one in rounds),
+            )
+            cells = (
+                f"{statistics.median(gets):.1f}",
+                f"{gets[0]:.1f} to {gets[-1]:.1f}",
+                f"{scale * own:.0f}",
+            )
+            lines.append(
+                [
+                    name,
+                    query.title,
+                    *cells,
+                    f"{scale * servers.cpu_us(query.sql, 1):.0f}",
+                    examined or "-",
+                ]
+            )
+    table(
+        ["ROW", f"{records} DOCUMENTS", "GETS", "ROUNDS", "CPU us", "POSTGRESQL", "EXAMINED"], lines
+    )
 
 
 def generate(count):
     """Returns documents of 17 fields and about 850 bytes, by key. No two have the same size, and 20 are essential."""
     dice = random.Random(0)
-    words = ["".join(dice.choices("abcdefghijklmnopqrstuvwxyz", k=dice.randint(3, 9))) for _ in range(2_000)]
+    words = [
+        "".join(dice.choices("abcdefghijklmnopqrstuvwxyz", k=dice.randint(3, 9)))
+        for _ in range(2_000)
+    ]
     essential = dice.sample(range(count), 20)
     return {
         f"k{number:07}": {
@@ -119,17 +171,35 @@ class Shoal:
         self.must("cluster", "plan")
 
     def fill(self, keyspace, documents):
-        layout, place = ("key", keyspace) if keyspace == "spread" else ("collection", f"{keyspace}/all")
+        layout, place = (
+            ("key", keyspace) if keyspace == "spread" else ("collection", f"{keyspace}/all")
+        )
         self.must("keyspace", "create", keyspace, "--conflict", "lww", "--layout", layout)
         operation = "put" if keyspace == "plain" else "document"
-        write_all(self.servers, self.token, [{"at": f"{place}/{key}", operation: value} for key, value in documents.items()])
+        write_all(
+            self.servers,
+            self.token,
+            [{"at": f"{place}/{key}", operation: value} for key, value in documents.items()],
+        )
 
-        for path in {"docs": ["size", "section", "priority"], "spread": ["size", "owner"], "counted": ["size"]}.get(keyspace, []):
+        for path in {
+            "docs": ["size", "section", "priority"],
+            "spread": ["size", "owner"],
+            "counted": ["size"],
+        }.get(keyspace, []):
             self.must("index", "create", place, path, "--wait")
-        if keyspace == "docs" and self.servers.run("index", "create", place, "section,priority,size", "--wait") is None:
+        if (
+            keyspace == "docs"
+            and self.servers.run("index", "create", place, "section,priority,size", "--wait")
+            is None
+        ):
             print("this build has refused the compound index, and runs without it", flush=True)
         if keyspace == "counted":
-            write_all(self.servers, self.token, [{"at": f"{place}/{key}", "path": ["size"], "counter_add": 1} for key in documents])
+            write_all(
+                self.servers,
+                self.token,
+                [{"at": f"{place}/{key}", "path": ["size"], "counter_add": 1} for key in documents],
+            )
 
     def must(self, *arguments):
         lines = self.servers.run(*arguments)
@@ -174,7 +244,10 @@ def fill_postgres(servers, documents):
     path = servers.directory / "documents"
     path.write_text("".join(f"{key}\t{json.dumps(value)}\n" for key, value in documents.items()))
     for name, kind in ("plain", "text"), ("documents", "jsonb"), ("counted", "jsonb"):
-        servers.sql(f"CREATE TABLE {name} (key text PRIMARY KEY, value {kind} NOT NULL); COPY {name} FROM '{path}'", check=True)
+        servers.sql(
+            f"CREATE TABLE {name} (key text PRIMARY KEY, value {kind} NOT NULL); COPY {name} FROM '{path}'",
+            check=True,
+        )
     for statement in (
         "CREATE INDEX ON documents ((value -> 'size'))",
         "CREATE INDEX ON documents ((value -> 'owner'))",

@@ -32,17 +32,31 @@ def goals(text):
 
 
 def regions(binary, goal=(), scale=1.0, against=None, simulator=None):
-    options, missed = Options(binary, lambda amount: math.ceil(amount * scale), against, simulator), set()
+    options, missed = (
+        Options(binary, lambda amount: math.ceil(amount * scale), against, simulator),
+        set(),
+    )
     unfinished = []
     if 10 in goal and not against:
         fail("goal 10 needs --against PROGRAM")
     for number in goal or GOALS:
-        print(f"\ngoal {number}: {GOALS[number].__name__.replace('_', ' ')}" + (f", at scale {scale}" if scale != 1 else ""), flush=True)
+        print(
+            f"\ngoal {number}: {GOALS[number].__name__.replace('_', ' ')}"
+            + (f", at scale {scale}" if scale != 1 else ""),
+            flush=True,
+        )
         lines, began = [], time.monotonic()
         try:
             for what, figure, most in GOALS[number](options):
                 is_met = most is None or figure <= most
-                lines.append([what, round(figure, 2), "-" if most is None else most, "" if is_met else "MISSED"])
+                lines.append(
+                    [
+                        what,
+                        round(figure, 2),
+                        "-" if most is None else most,
+                        "" if is_met else "MISSED",
+                    ]
+                )
                 missed |= set() if is_met else {number}
         except SystemExit as failure:
             # A number comes from a signal.
@@ -54,12 +68,16 @@ def regions(binary, goal=(), scale=1.0, against=None, simulator=None):
             table(["MEASURE", "FIGURE", "AT MOST", ""], lines)
             print(f"took {time.monotonic() - began:.0f} s", flush=True)
     if unfinished or missed & OF_CORRECTNESS:
-        fail(f"missed goals of correctness: {sorted(missed & OF_CORRECTNESS)}; unfinished goals: {unfinished}")
+        fail(
+            f"missed goals of correctness: {sorted(missed & OF_CORRECTNESS)}; unfinished goals: {unfinished}"
+        )
 
 
 def local_latency(options):
     # A low, fixed rate, because all regions share this machine's processors.
-    load = lambda cluster, *more: cluster.bench(*more, "--rate", 200, "--keys", 2_000, "--seconds", options.scaled(10))
+    load = lambda cluster, *more: cluster.bench(
+        *more, "--rate", 200, "--keys", 2_000, "--seconds", options.scaled(10)
+    )
     with world(options.binary, ()) as cluster:
         alone = load(cluster)
 
@@ -79,7 +97,14 @@ def local_latency(options):
         cluster.dev("isolate", "ap")
         yield from compared("ap is cut off", load(cluster, "--filled"))
         cluster.dev("heal")
-        until("ap is back", lambda: all(member["linked"] for member in cluster.run("status")[0]["members"] if member["region"] == "ap"))
+        until(
+            "ap is back",
+            lambda: all(
+                member["linked"]
+                for member in cluster.run("status")[0]["members"]
+                if member["region"] == "ap"
+            ),
+        )
         yield from compared("ap returns", load(cluster, "--filled"))
 
 
@@ -92,24 +117,53 @@ def far_latency(options):
             "conditional": (NEAR_MS, "--keyspace", "locks", "--mix", "replace"),
         }
         for name, (needed_ms, *load) in loads.items():
-            for op, phase in cluster.bench(*load, "--clients", 4, "--keys", 16, "--seconds", options.scaled(10)).items():
-                yield f"{name} {op}: p50 over {needed_ms} ms", at_least_one(phase["latency_us"]["p50"] / 1000 / needed_ms), 1.2
+            for op, phase in cluster.bench(
+                *load, "--clients", 4, "--keys", 16, "--seconds", options.scaled(10)
+            ).items():
+                yield (
+                    f"{name} {op}: p50 over {needed_ms} ms",
+                    at_least_one(phase["latency_us"]["p50"] / 1000 / needed_ms),
+                    1.2,
+                )
                 yield f"{name} {op}: failed requests", phase["errors"], 0
-        creates = [succeeded(request(cluster.nodes[0], "PUT", f"/v1/data/locks/{key}", 1, {"If-None-Match": "*"})) for key in range(30)]
-        yield f"conditional create: p50 over {NEAR_MS} ms", statistics.median(one.ended - one.began for one in creates) * 1000 / NEAR_MS, 2.2
+        creates = [
+            succeeded(
+                request(cluster.nodes[0], "PUT", f"/v1/data/locks/{key}", 1, {"If-None-Match": "*"})
+            )
+            for key in range(30)
+        ]
+        yield (
+            f"conditional create: p50 over {NEAR_MS} ms",
+            statistics.median(one.ended - one.began for one in creates) * 1000 / NEAR_MS,
+            2.2,
+        )
 
 
 def writes_in_a_split(options):
     count = options.scaled(200_000)
     with world(options.binary) as cluster:
-        add = lambda region, *load: cluster.bench("--mix", "counter", "--keys", 100, "--filled", *load, region=region)["counter"]
+        add = lambda region, *load: cluster.bench(
+            "--mix", "counter", "--keys", 100, "--filled", *load, region=region
+        )["counter"]
         cluster.dev("isolate", "ap")
         cluster.dev("isolate", "us")
-        phases = together(lambda region: add(region, "--sessionless", "--count", count, "--seconds", 1500, "--clients", 32), REGIONS)
-        yield f"writes short of {count} in a region", count - min(phase["count"] for phase in phases), 0
+        phases = together(
+            lambda region: add(
+                region, "--sessionless", "--count", count, "--seconds", 1500, "--clients", 32
+            ),
+            REGIONS,
+        )
+        yield (
+            f"writes short of {count} in a region",
+            count - min(phase["count"] for phase in phases),
+            0,
+        )
 
         for region in REGIONS:
-            with repeating(lambda load: add(region, *load, "--clients", 8, "--seconds", 10), [["--sessionless"], []]) as more:
+            with repeating(
+                lambda load: add(region, *load, "--clients", 8, "--seconds", 10),
+                [["--sessionless"], []],
+            ) as more:
                 for node in cluster.nodes_in(region):
                     cluster.restart(node)
             phases += more
@@ -120,7 +174,11 @@ def writes_in_a_split(options):
         added = sum(phase["count"] for phase in phases)
         for region in REGIONS:
             counted = sum(row["value"] for row in cluster.run("scan", "cache", region=region))
-            yield f"{region}: error of the counters after {added} additions", abs(counted - added), 0
+            yield (
+                f"{region}: error of the counters after {added} additions",
+                abs(counted - added),
+                0,
+            )
 
 
 def far_bytes(options):
@@ -131,13 +189,24 @@ def far_bytes(options):
         write = lambda prefix: fill(cluster.nodes_in("eu"), prefix, count)
 
         def copies(what, regions, most, work):
-            meters = [(to, meter(cluster.nodes_outside(to), cluster.nodes_in(to)), cluster.sent_bytes(to)) for to in regions]
+            meters = [
+                (to, meter(cluster.nodes_outside(to), cluster.nodes_in(to)), cluster.sent_bytes(to))
+                for to in regions
+            ]
             work()
             # The proof of `sync` has its own traffic, which counts.
             cluster.sync()
             for to, crossed, before in meters:
-                yield f"{what}: copies to {to}", at_least_one(crossed() / (count * VALUE_BYTES)), most
-                yield f"{what}: the same by the nodes' metric", (cluster.sent_bytes(to) - before) / (count * VALUE_BYTES), None
+                yield (
+                    f"{what}: copies to {to}",
+                    at_least_one(crossed() / (count * VALUE_BYTES)),
+                    most,
+                )
+                yield (
+                    f"{what}: the same by the nodes' metric",
+                    (cluster.sent_bytes(to) - before) / (count * VALUE_BYTES),
+                    None,
+                )
 
         yield from copies("connected", ["us", "ap"], 1.15, lambda: write("cache/first"))
 
@@ -147,7 +216,12 @@ def far_bytes(options):
 
         write("grows/old")
         cluster.sync()
-        yield from copies("new region", ["ap"], 1.5, lambda: cluster.run("keyspace", "set", "grows", "--regions", "eu,us,ap", "--wait"))
+        yield from copies(
+            "new region",
+            ["ap"],
+            1.5,
+            lambda: cluster.run("keyspace", "set", "grows", "--regions", "eu,us,ap", "--wait"),
+        )
 
 
 def lag(options):
@@ -156,21 +230,50 @@ def lag(options):
 
         def load(state, seconds):
             count = 1000 * seconds
-            phase = cluster.bench("--mix", "put", "--rate", 1000, "--clients", 256, "--keys", 2 * count, "--filled", "--seconds", seconds)["put"]
-            return f"{state}: percent of {count} writes that were not served", 100 - 100 * phase["count"] / count, 1
+            phase = cluster.bench(
+                "--mix",
+                "put",
+                "--rate",
+                1000,
+                "--clients",
+                256,
+                "--keys",
+                2 * count,
+                "--filled",
+                "--seconds",
+                seconds,
+            )["put"]
+            return (
+                f"{state}: percent of {count} writes that were not served",
+                100 - 100 * phase["count"] / count,
+                1,
+            )
 
         def crossing_seconds(node):
-            path, reader = f"/v1/data/cache/probe-{next(numbers)}", random.choice(cluster.nodes_in("ap"))
+            path, reader = (
+                f"/v1/data/cache/probe-{next(numbers)}",
+                random.choice(cluster.nodes_in("ap")),
+            )
             written = succeeded(request(node, "PUT", path, 1))
             until("a write has crossed", lambda: request(reader, "GET", path).status == 200, 0.05)
             return time.monotonic() - written.ended
 
         cluster.sync()
-        writers, reported = cluster.nodes_in("eu"), lambda node: cluster.metric("lag_seconds", nodes=[node])
-        with repeating(crossing_seconds, writers, 0.25) as crossings, repeating(reported, writers, 0.5) as samples:
+        writers, reported = (
+            cluster.nodes_in("eu"),
+            lambda node: cluster.metric("lag_seconds", nodes=[node]),
+        )
+        with (
+            repeating(crossing_seconds, writers, 0.25) as crossings,
+            repeating(reported, writers, 0.5) as samples,
+        ):
             yield load("connected", options.scaled(60))
         yield "p99 of the seconds until ap shows a write of eu", p99(crossings), 1
-        yield "p99 of the lag by the nodes' metric", p99([math.inf if math.isnan(one) else one for sample in samples for one in sample]), 1
+        yield (
+            "p99 of the lag by the nodes' metric",
+            p99([math.inf if math.isnan(one) else one for sample in samples for one in sample]),
+            1,
+        )
 
         cluster.dev("isolate", "ap")
         yield load("split", options.scaled(600))
@@ -184,17 +287,29 @@ def changes_of_regions(options):
     with world(options.binary, REGIONS[:2]) as cluster:
         cluster.create("shop", "--regions", "eu,us")
         # The keys of acknowledged writes, by level and region.
-        acked, numbers = {(level, region): [] for level in ("local", "each") for region in REGIONS}, itertools.count()
+        acked, numbers = (
+            {(level, region): [] for level in ("local", "each") for region in REGIONS},
+            itertools.count(),
+        )
         # The keys that were begun between the last sync and the wipe.
         unsynced = set()
         get = lambda node, key: request(node, "GET", f"/v1/data/shop/{key}").status
 
         def step(level):
             node, key = random.choice(cluster.nodes), next(numbers)
-            if request(node, "PUT", f"/v1/data/shop/{key}?level={level}&timeout_ms=2000", key).status == 200:
+            if (
+                request(
+                    node, "PUT", f"/v1/data/shop/{key}?level={level}&timeout_ms=2000", key
+                ).status
+                == 200
+            ):
                 acked[level, node.region].append(key)
             keys = acked["each", node.region]
-            return get(random.choice(cluster.nodes), random.choice([keys[-1], random.choice(keys)])) if keys else None
+            return (
+                get(random.choice(cluster.nodes), random.choice([keys[-1], random.choice(keys)]))
+                if keys
+                else None
+            )
 
         def add():
             for _ in range(3):
@@ -208,7 +323,9 @@ def changes_of_regions(options):
                 cluster.dev("wipe", node.name)
             together(ready, cluster.nodes_in("ap"))
             cluster.sync()
-            if any("accept-data-loss" in warning for warning in cluster.run("status")[0]["warnings"]):
+            if any(
+                "accept-data-loss" in warning for warning in cluster.run("status")[0]["warnings"]
+            ):
                 cluster.run("cluster", "accept-data-loss", "--yes")
 
         def remove():
@@ -219,20 +336,40 @@ def changes_of_regions(options):
         for change in (add, wipe, remove):
             first_key = next(numbers)
             with repeating(step, ["local", "each", "each"], 0.05) as reads:
-                until("writes are acknowledged and read", lambda: reads.count(200) >= options.scaled(200))
+                until(
+                    "writes are acknowledged and read",
+                    lambda: reads.count(200) >= options.scaled(200),
+                )
                 change()
             name = change.__name__
-            yield f"{name}: `each` writes called absent, beside {reads.count(200)} found", reads.count(404), 0
+            yield (
+                f"{name}: `each` writes called absent, beside {reads.count(200)} found",
+                reads.count(404),
+                0,
+            )
 
             cluster.sync()
-            rows = [cluster.run("scan", "shop", region=region) for region in {node.region for node in cluster.nodes}]
+            rows = [
+                cluster.run("scan", "shop", region=region)
+                for region in {node.region for node in cluster.nodes}
+            ]
             everywhere = set.intersection(*({int(row["key"]) for row in some} for some in rows))
             if change is wipe:
-                kept = [key for key in acked["local", "ap"] if key in everywhere or key not in unsynced]
-                yield "wipe: lost `local` writes of the wiped region", len(acked["local", "ap"]) - len(kept), None
+                kept = [
+                    key for key in acked["local", "ap"] if key in everywhere or key not in unsynced
+                ]
+                yield (
+                    "wipe: lost `local` writes of the wiped region",
+                    len(acked["local", "ap"]) - len(kept),
+                    None,
+                )
                 acked["local", "ap"] = kept
             promised = set().union(*acked.values())
-            yield f"{name}: lost writes of {len(promised)} that must stay", len(promised - everywhere), 0
+            yield (
+                f"{name}: lost writes of {len(promised)} that must stay",
+                len(promised - everywhere),
+                0,
+            )
 
 
 def residency(options):
@@ -252,10 +389,14 @@ def residency(options):
 
         def write(round_):
             targets = [(inside[0], "homed"), (inside[0], "confined"), (outside[0], "homed")] * 20
-            put = lambda key, node, keyspace: request(node, "PUT", f"/v1/data/{keyspace}/{marker}-{round_}-{key}?timeout_ms=3000", marker)
+            put = lambda key, node, keyspace: request(
+                node, "PUT", f"/v1/data/{keyspace}/{marker}-{round_}-{key}?timeout_ms=3000", marker
+            )
             responses = together(lambda one: put(one[0], *one[1]), enumerate(targets))
             search()
-            return sum(json.loads(one.body).get("fallbacks", 0) for one in responses if one.status == 200)
+            return sum(
+                json.loads(one.body).get("fallbacks", 0) for one in responses if one.status == 200
+            )
 
         # In the last round, only other regions could complete a quorum.
         hints = write(0)
@@ -268,19 +409,27 @@ def residency(options):
         # Gossip and the anti-entropy of other keyspaces count, too, but are far less than one copy.
         left, stayed = meter(inside, outside), meter(inside, inside)
         fill(inside[:2], f"confined/{marker}", count)
-        served = sum(request(node, "GET", f"/v1/data/confined/{marker}-0").status != 421 for node in outside)
+        served = sum(
+            request(node, "GET", f"/v1/data/confined/{marker}-0").status != 421 for node in outside
+        )
         cluster.start(inside[2:])
         together(ready, inside)
         cluster.run("drain", inside[1].name, "--force")
         write("drained")
         cluster.restart(inside[1])
         cluster.run("cluster", "leave", inside[2].name, "--wait")
-        yield "bytes between the nodes of eu, over the confined bytes", at_least_one(stayed() / (count * VALUE_BYTES)), None
+        yield (
+            "bytes between the nodes of eu, over the confined bytes",
+            at_least_one(stayed() / (count * VALUE_BYTES)),
+            None,
+        )
         yield "bytes that left eu, over the confined bytes", left() / (count * VALUE_BYTES), 0.2
 
         search()
         if inside[0] not in marked or hints == 0:
-            fail("the check is void: the marker was not found in its own region, or no write went to a fallback")
+            fail(
+                "the check is void: the marker was not found in its own region, or no write went to a fallback"
+            )
         yield "outside nodes with the marker in a file", len(marked) - 1, 0
         yield "outside nodes that do not refuse the confined keyspace", served, 0
 
@@ -294,8 +443,15 @@ def consistent_keys(options):
 
         def step(client):
             (region, key), adds = client, random.random() < 0.7
-            node, path = random.choice(cluster.nodes_in(region)), f"/v1/data/stock/{key}?timeout_ms=3000"
-            return client, adds, request(node, "POST", path, {"add": 1}) if adds else request(node, "GET", path)
+            node, path = (
+                random.choice(cluster.nodes_in(region)),
+                f"/v1/data/stock/{key}?timeout_ms=3000",
+            )
+            return (
+                client,
+                adds,
+                request(node, "POST", path, {"add": 1}) if adds else request(node, "GET", path),
+            )
 
         with repeating(step, list(itertools.product(REGIONS, keys)), 0.1) as history:
             time.sleep(options.scaled(10))
@@ -305,24 +461,50 @@ def consistent_keys(options):
             time.sleep(12 + options.scaled(18))
 
         # A request to a dead node has no unknown outcome, and must not excuse a wrong number.
-        history = [(key, adds, response) for (region, key), adds, response in history if region != "eu" or response.began < lost_at or response.status]
-        histories = [[(adds, response) for of, adds, response in history if of == key] for key in keys]
+        history = [
+            (key, adds, response)
+            for (region, key), adds, response in history
+            if region != "eu" or response.began < lost_at or response.status
+        ]
+        histories = [
+            [(adds, response) for of, adds, response in history if of == key] for key in keys
+        ]
         done = sum(response.status == 200 for _, _, response in history)
-        yield f"violations of linearizability in {done} operations", sum(map(violations, histories)), 0
-        resumed = lambda one: min((r.ended for adds, r in one if adds and r.status == 200 and r.began > lost_at), default=math.inf)
-        yield "seconds until every key takes writes again", max(map(resumed, histories)) - lost_at, 10
+        yield (
+            f"violations of linearizability in {done} operations",
+            sum(map(violations, histories)),
+            0,
+        )
+        resumed = lambda one: min(
+            (r.ended for adds, r in one if adds and r.status == 200 and r.began > lost_at),
+            default=math.inf,
+        )
+        yield (
+            "seconds until every key takes writes again",
+            max(map(resumed, histories)) - lost_at,
+            10,
+        )
 
 
 def violations(history):
     """Checks the reads and increments of a number. Their results give the only possible order, which must agree with time."""
     number = lambda body: body["value"] if "value" in body else body["values"][0]["json"]
-    done = [(number(json.loads(response.body)), adds, response) for adds, response in history if response.status == 200]
+    done = [
+        (number(json.loads(response.body)), adds, response)
+        for adds, response in history
+        if response.status == 200
+    ]
     results = [value for value, adds, _ in done if adds]
     count = len(results) - len(set(results))
     for value, adds, response in done:
-        count += any(earlier.ended < response.began and seen + adds > value for seen, _, earlier in done)
+        count += any(
+            earlier.ended < response.began and seen + adds > value for seen, _, earlier in done
+        )
         # A step that no response shows needs an increment whose outcome is unknown.
-        unknown = sum(is_add and other.status != 200 and other.began < response.ended for is_add, other in history)
+        unknown = sum(
+            is_add and other.status != 200 and other.began < response.ended
+            for is_add, other in history
+        )
         count += value - sum(result <= value for result in results) > unknown
     return count
 
@@ -330,12 +512,33 @@ def violations(history):
 def simulated_histories(options):
     count, cargo = options.scaled(3_000), ["--locked", "--profile", "sim", "-p", "shoal-sim"]
     fails = lambda *command: int(subprocess.run(command, cwd=ROOT, check=False).returncode != 0)
-    simulator = [options.simulator] if options.simulator else ["cargo", "run", *cargo, "--bin", "sim", "--"]
-    yield f"whether one of {count} histories fails", fails(*simulator, "0", "--count", str(count), "--regions"), 0
+    simulator = (
+        [options.simulator] if options.simulator else ["cargo", "run", *cargo, "--bin", "sim", "--"]
+    )
+    yield (
+        f"whether one of {count} histories fails",
+        fails(*simulator, "0", "--count", str(count), "--regions"),
+        0,
+    )
     if options.simulator:
         print("the mutants were not run: they are tests of shoal-sim")
     else:
-        yield "whether a mutant survives", fails("env", "TEST_TIER=release", "cargo", "test", *cargo, "--test", "sim", "--", "regions::", "a_relay_repairs"), 0
+        yield (
+            "whether a mutant survives",
+            fails(
+                "env",
+                "TEST_TIER=release",
+                "cargo",
+                "test",
+                *cargo,
+                "--test",
+                "sim",
+                "--",
+                "regions::",
+                "a_relay_repairs",
+            ),
+            0,
+        )
 
 
 def speed_without_regions(options):
@@ -351,18 +554,42 @@ def speed_without_regions(options):
 def fill(nodes, prefix, count):
     """Writes values that cannot be compressed, through these nodes in turn."""
     for key, node in zip(range(count), itertools.cycle(nodes)):
-        succeeded(request(node, "PUT", f"/v1/data/{prefix}-{key}", os.urandom(VALUE_BYTES), {"Content-Type": "application/octet-stream"}))
+        succeeded(
+            request(
+                node,
+                "PUT",
+                f"/v1/data/{prefix}-{key}",
+                os.urandom(VALUE_BYTES),
+                {"Content-Type": "application/octet-stream"},
+            )
+        )
 
 
 def at_least_one(ratio):
     """Returns a number of round trips or of copies. With less than one, the wrong thing was measured."""
-    return ratio if ratio >= 0.99 else fail(f"the check is void: a ratio of {ratio:.2f} is impossible")
+    return (
+        ratio if ratio >= 0.99 else fail(f"the check is void: a ratio of {ratio:.2f} is impossible")
+    )
 
 
 def succeeded(response):
     return response if response.status == 200 else fail(f"a request has failed: {response.body}")
 
 
-GOALS = dict(enumerate([
-    local_latency, far_latency, writes_in_a_split, far_bytes, lag, changes_of_regions, residency, consistent_keys, simulated_histories, speed_without_regions,
-], 1))
+GOALS = dict(
+    enumerate(
+        [
+            local_latency,
+            far_latency,
+            writes_in_a_split,
+            far_bytes,
+            lag,
+            changes_of_regions,
+            residency,
+            consistent_keys,
+            simulated_histories,
+            speed_without_regions,
+        ],
+        1,
+    )
+)

@@ -22,7 +22,9 @@ RENEWAL_SECONDS = 240
 PATIENCE_SECONDS = 300
 VALUE = "a new value"
 HELLO, WELCOME, REQUEST, RESPONSE = 1, 2, 3, 4
-PROTOCOL = int(re.search(r"PROTOCOL_VERSIONS.* = \((\d+)", (ROOT / "protocol/src/client.rs").read_text())[1])
+PROTOCOL = int(
+    re.search(r"PROTOCOL_VERSIONS.* = \((\d+)", (ROOT / "protocol/src/client.rs").read_text())[1]
+)
 
 
 def pack(value):
@@ -31,13 +33,21 @@ def pack(value):
         return b"\xc0"
     if isinstance(value, int):
         size = next(size for size in range(4) if value < 1 << (8 << size))
-        return bytes([value]) if value < 0x80 else bytes([0xCC + size]) + value.to_bytes(1 << size, "big")
+        return (
+            bytes([value])
+            if value < 0x80
+            else bytes([0xCC + size]) + value.to_bytes(1 << size, "big")
+        )
     if isinstance(value, bytes):
         return bytes([0xC4, len(value)]) + value
     if isinstance(value, str):
-        return bytes([0xA0 + len(value)] if len(value) < 32 else [0xD9, len(value)]) + value.encode()
+        return (
+            bytes([0xA0 + len(value)] if len(value) < 32 else [0xD9, len(value)]) + value.encode()
+        )
     if isinstance(value, dict):
-        return bytes([0x80 + len(value)]) + b"".join(pack(name) + pack(field) for name, field in value.items())
+        return bytes([0x80 + len(value)]) + b"".join(
+            pack(name) + pack(field) for name, field in value.items()
+        )
     return bytes([0x90 + len(value)]) + b"".join(map(pack, value))
 
 
@@ -63,7 +73,9 @@ class Watchers:
 
     def __init__(self, servers, collections):
         self.port, self.collections = servers.ports[0], collections
-        created = servers.begin("token", "create", "watches", "--grant", "admin:*", stderr=subprocess.DEVNULL)
+        created = servers.begin(
+            "token", "create", "watches", "--grant", "admin:*", stderr=subprocess.DEVNULL
+        )
         self.token = created.communicate()[0].decode().strip()
         self.keyspace = int(self.call("PUT", "/v1/keyspaces/app", {"conflict": "lww"})["id"], 16)
         # The events of each watch that has begun.
@@ -73,14 +85,20 @@ class Watchers:
 
     def call(self, method, path, body):
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://127.0.0.1:{self.port}{path}", json.dumps(body).encode(), headers, method=method)
+        request = urllib.request.Request(
+            f"http://127.0.0.1:{self.port}{path}", json.dumps(body).encode(), headers, method=method
+        )
         with urllib.request.urlopen(request) as response:
             return json.load(response)
 
     def write(self):
         for first in range(0, self.collections, 200):
             numbers = range(first, min(first + 200, self.collections))
-            for response in self.call("POST", "/v1/batch", [{"at": f"app/c{number}/k", "put": VALUE} for number in numbers]):
+            for response in self.call(
+                "POST",
+                "/v1/batch",
+                [{"at": f"app/c{number}/k", "put": VALUE} for number in numbers],
+            ):
                 if response["status"] != 200:
                     fail(f"a write was refused: {response}")
 
@@ -90,7 +108,9 @@ class Watchers:
             for task in filter(asyncio.Task.done, self.tasks):
                 fail(f"a connection has ended: {task.exception()!r}")
             if time.monotonic() > end:
-                fail(f"not every watch has {what}; {len(self.errors)} errors, the last ones {self.errors[-3:]}")
+                fail(
+                    f"not every watch has {what}; {len(self.errors)} errors, the last ones {self.errors[-3:]}"
+                )
             await asyncio.sleep(0.05)
 
     async def get(self, path, headers):
@@ -103,9 +123,14 @@ class Watchers:
 
     async def stream(self, number):
         """Follows an event stream, and continues it whenever it ends."""
-        headers, position = f"Accept: text/event-stream\r\nAuthorization: Bearer {self.token}\r\nConnection: close\r\n", ""
+        headers, position = (
+            f"Accept: text/event-stream\r\nAuthorization: Bearer {self.token}\r\nConnection: close\r\n",
+            "",
+        )
         while True:
-            reader, writer = await self.get(f"/v1/data/app/c{number % self.collections}/?position={position}", headers)
+            reader, writer = await self.get(
+                f"/v1/data/app/c{number % self.collections}/?position={position}", headers
+            )
             async for line in reader:
                 if line.startswith(b"id: "):
                     position = line[4:].strip().decode()
@@ -120,7 +145,9 @@ class Watchers:
     async def connect(self):
         """Opens a WebSocket, and returns its writer. The id of a request is the number of its watch."""
         key = "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
-        reader, writer = await self.get("/shoal/ws", f"Upgrade: websocket\r\nConnection: Upgrade\r\n{key}")
+        reader, writer = await self.get(
+            "/shoal/ws", f"Upgrade: websocket\r\nConnection: Upgrade\r\n{key}"
+        )
         send(writer, HELLO, 0, [[PROTOCOL, PROTOCOL], None, self.token, "bench", 0])
         incoming = frames(reader, writer)
         if (first := await anext(incoming))[0] != WELCOME:
@@ -140,17 +167,23 @@ class Watchers:
             result = unpack(io.BytesIO(body))
             if "Err" in result:
                 self.errors.append(result)
-                asyncio.get_running_loop().call_later(1, self.ask, writer, number, cursors.get(number))
+                asyncio.get_running_loop().call_later(
+                    1, self.ask, writer, number, cursors.get(number)
+                )
             else:
                 rows, cursors[number], *_ = result["Ok"]["Changes"]
-                self.events[number] = self.events.get(number, 0) + sum(VALUE.encode() in row[2] for row in rows)
+                self.events[number] = self.events.get(number, 0) + sum(
+                    VALUE.encode() in row[2] for row in rows
+                )
                 self.ask(writer, number, cursors[number])
 
 
 def send(writer, kind, request, message):
     body = pack(message)
     frame = struct.pack(">IBQ", len(body) + 9, kind, request) + body
-    length = bytes([0x80 + len(frame)]) if len(frame) < 126 else struct.pack(">BH", 0xFE, len(frame))
+    length = (
+        bytes([0x80 + len(frame)]) if len(frame) < 126 else struct.pack(">BH", 0xFE, len(frame))
+    )
     writer.write(b"\x82" + length + bytes(4) + frame)
 
 
@@ -204,16 +237,46 @@ async def measure(servers, connections, per_connection, is_shared, seconds):
 
     each_connection = f"{(connected[0] - empty[0]) / connections:.1f}" if writers else "-"
     each_watch = [f"{(watching[node] - connected[node]) / count:.1f}" for node in (0, 1)]
-    results = [f"{100 * idle:.1f}", f"{took:.1f}", f"{sum(clients.events.values()) / count:.2f}", len(clients.errors)]
-    return ["WebSocket" if writers else "HTTP", count, clients.collections, each_connection, *each_watch, *results]
+    results = [
+        f"{100 * idle:.1f}",
+        f"{took:.1f}",
+        f"{sum(clients.events.values()) / count:.2f}",
+        len(clients.errors),
+    ]
+    return [
+        "WebSocket" if writers else "HTTP",
+        count,
+        clients.collections,
+        each_connection,
+        *each_watch,
+        *results,
+    ]
 
 
 def watches(binary, connections=5_000, seconds=RENEWAL_SECONDS):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     lines = []
-    for per_connection, is_shared in (WATCHES_PER_CONNECTION, True), (WATCHES_PER_CONNECTION, False), (1, False):
+    for per_connection, is_shared in (
+        (WATCHES_PER_CONNECTION, True),
+        (WATCHES_PER_CONNECTION, False),
+        (1, False),
+    ):
         with cluster(binary, 3) as servers:
-            lines.append(asyncio.run(measure(servers, connections, per_connection, is_shared, seconds)))
+            lines.append(
+                asyncio.run(measure(servers, connections, per_connection, is_shared, seconds))
+            )
             print(*lines[-1], flush=True)
     memory = ["KiB/CONNECTION", "KiB/WATCH", "AT A REPLICA"]
-    table(["OVER", "WATCHES", "COLLECTIONS", *memory, "IDLE CPU %", "ALL WRITTEN AND HEARD s", "EVENTS/WATCH", "ERRORS"], lines)
+    table(
+        [
+            "OVER",
+            "WATCHES",
+            "COLLECTIONS",
+            *memory,
+            "IDLE CPU %",
+            "ALL WRITTEN AND HEARD s",
+            "EVENTS/WATCH",
+            "ERRORS",
+        ],
+        lines,
+    )

@@ -31,7 +31,9 @@ Response = collections.namedtuple("Response", "status body began ended")
 def world(binary, regions=REGIONS, in_memory=()):
     """Starts three nodes in each region; without regions, three nodes. The regions `in_memory` leave the disk to the others."""
     with contextlib.ExitStack() as stack:
-        temporary = lambda parent=None: stack.enter_context(tempfile.TemporaryDirectory(prefix="shoal-regions-", dir=parent))
+        temporary = lambda parent=None: stack.enter_context(
+            tempfile.TemporaryDirectory(prefix="shoal-regions-", dir=parent)
+        )
         directory = temporary()
         os.mkdir(f"{directory}/nodes", 0o700)
         # `shoal dev` deals its nodes to the regions in turn.
@@ -41,15 +43,35 @@ def world(binary, regions=REGIONS, in_memory=()):
 
         # Below the ports that the system hands out, and different for concurrent runs.
         base = 10_000 + os.getpid() % 400 * 20
-        command = [binary, "dev", "--json", "--data-dir", "nodes", "--restart-after", "never", "--port-base", str(base)]
+        command = [
+            binary,
+            "dev",
+            "--json",
+            "--data-dir",
+            "nodes",
+            "--restart-after",
+            "never",
+            "--port-base",
+            str(base),
+        ]
         # A node with one event loop sends everything from the port on which it listens.
         command += ["--processors", "1"]
         command += ["--regions", ",".join(regions)] if regions else []
-        with subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
+        with subprocess.Popen(
+            command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE
+        ) as process:
             try:
-                yield World(binary, pathlib.Path(directory), json.loads(process.stdout.readline() or fail("the cluster did not start")))
+                yield World(
+                    binary,
+                    pathlib.Path(directory),
+                    json.loads(process.stdout.readline() or fail("the cluster did not start")),
+                )
             except SystemExit:
-                subprocess.run(["tail", "-n", "8", *sorted(pathlib.Path(directory).glob("nodes/*.log"))], stdin=subprocess.DEVNULL, check=False)
+                subprocess.run(
+                    ["tail", "-n", "8", *sorted(pathlib.Path(directory).glob("nodes/*.log"))],
+                    stdin=subprocess.DEVNULL,
+                    check=False,
+                )
                 raise
             finally:
                 process.terminate()
@@ -66,7 +88,9 @@ def metered_network():
         chain = f"meter{next(chains)}"
         iptables("-N", chain)
         iptables("-A", chain, "-p", "udp", "-m", "multiport", "--dports", ports(receivers))
-        iptables("-A", "OUTPUT", "-p", "udp", "-m", "multiport", "--sports", ports(senders), "-j", chain)
+        iptables(
+            "-A", "OUTPUT", "-p", "udp", "-m", "multiport", "--sports", ports(senders), "-j", chain
+        )
         return lambda: int(iptables("-nvxL", chain, "1").split()[1])
 
     with open("/proc/thread-self/ns/net") as outer:
@@ -82,7 +106,9 @@ def metered_network():
 class World:
     def __init__(self, binary, directory, greeting):
         self.binary, self.directory, self.trust = binary, directory, greeting["url"].split("/")[-1]
-        self.nodes = [Node(node["name"], node["address"], node["region"]) for node in greeting["nodes"]]
+        self.nodes = [
+            Node(node["name"], node["address"], node["region"]) for node in greeting["nodes"]
+        ]
 
     def nodes_in(self, region):
         return [node for node in self.nodes if node.region == region]
@@ -94,9 +120,26 @@ class World:
         """Runs a command, which must succeed, in a region or else the first one. Returns its JSON lines."""
         region = region or self.nodes[0].region
         url = f"shoal://{','.join(node.address for node in self.nodes_in(region))}/{self.trust}"
-        command = [self.binary, "--json", "--url", url, *(["--via-region", region] if region else []), *map(str, arguments)]
-        own = {"XDG_STATE_HOME": str(self.directory / "state"), "SHOAL_SECRET_FILE": str(self.directory / "nodes/secret")}
-        done = subprocess.run(command, cwd=self.directory, env=os.environ | own, stdout=subprocess.PIPE, timeout=PATIENCE_SECONDS, check=False)
+        command = [
+            self.binary,
+            "--json",
+            "--url",
+            url,
+            *(["--via-region", region] if region else []),
+            *map(str, arguments),
+        ]
+        own = {
+            "XDG_STATE_HOME": str(self.directory / "state"),
+            "SHOAL_SECRET_FILE": str(self.directory / "nodes/secret"),
+        }
+        done = subprocess.run(
+            command,
+            cwd=self.directory,
+            env=os.environ | own,
+            stdout=subprocess.PIPE,
+            timeout=PATIENCE_SECONDS,
+            check=False,
+        )
         if done.returncode != 0:
             fail(f"shoal {' '.join(map(str, arguments))} failed")
         return [json.loads(line) for line in done.stdout.splitlines()]
@@ -105,12 +148,28 @@ class World:
         return self.run("dev", *arguments, "--data-dir", "nodes")
 
     def create(self, name, *options):
-        self.run("keyspace", "create", name, "--layout", "key", *([] if "--consistent" in options else ["--conflict", "lww"]), *options)
+        self.run(
+            "keyspace",
+            "create",
+            name,
+            "--layout",
+            "key",
+            *([] if "--consistent" in options else ["--conflict", "lww"]),
+            *options,
+        )
         self.settle()
-        until(f"all nodes know {name}", lambda: all(request(node, "GET", f"/v1/keyspaces/{name}").status == 200 for node in self.nodes))
+        until(
+            f"all nodes know {name}",
+            lambda: all(
+                request(node, "GET", f"/v1/keyspaces/{name}").status == 200 for node in self.nodes
+            ),
+        )
 
     def bench(self, *arguments, region=None):
-        return {phase["op"]: phase for phase in self.run("bench", "--rounds", 1, *arguments, region=region)}
+        return {
+            phase["op"]: phase
+            for phase in self.run("bench", "--rounds", 1, *arguments, region=region)
+        }
 
     def add(self, region):
         added = self.dev("add", "--region", region)[0]
@@ -151,7 +210,11 @@ class World:
     def metric(self, name, to=r"\w+", nodes=None):
         """Returns the samples of `shoal_region_NAME` from all nodes."""
         texts = [request(node, "GET", "/metrics").body for node in nodes or self.nodes]
-        values = [float(value) for text in texts for value in re.findall(rf'^shoal_region_{name}{{to="{to}"}} (\S+)', text, re.MULTILINE)]
+        values = [
+            float(value)
+            for text in texts
+            for value in re.findall(rf'^shoal_region_{name}{{to="{to}"}} (\S+)', text, re.MULTILINE)
+        ]
         return values or fail(f"no node has the metric {name}")
 
     def sent_bytes(self, to):
@@ -160,10 +223,15 @@ class World:
 
 def request(node, method, path, value=None, headers=None):
     """Sends one HTTP request. The status is 0 if there was no response."""
-    began, body = time.monotonic(), value if value is None or isinstance(value, bytes) else json.dumps(value)
+    began, body = (
+        time.monotonic(),
+        value if value is None or isinstance(value, bytes) else json.dumps(value),
+    )
     with contextlib.closing(http.client.HTTPConnection(node.address, timeout=30)) as connection:
         try:
-            connection.request(method, path, body, {"Content-Type": "application/json"} | (headers or {}))
+            connection.request(
+                method, path, body, {"Content-Type": "application/json"} | (headers or {})
+            )
             response = connection.getresponse()
             return Response(response.status, response.read().decode(), began, time.monotonic())
         except (OSError, http.client.HTTPException) as error:
@@ -180,7 +248,9 @@ def until(what, is_reached, pause=0.25):
 
 def ready(node):
     """Waits for the probe that paces a rolling update in Kubernetes."""
-    until(f"{node.name} is ready", lambda: request(node, "GET", "/readyz?exclude=peers").status == 200)
+    until(
+        f"{node.name} is ready", lambda: request(node, "GET", "/readyz?exclude=peers").status == 200
+    )
 
 
 def together(work, items):

@@ -18,7 +18,11 @@ from servers import cpu_seconds, fail, table
 from systems import Shoal, served
 
 #: The title and the greatest ratio for each workload.
-GOALS = {"replace": ("put by version / before", 1.03), "get": ("read / before", 1.03), "pair": ("two keys / put by version", 8)}
+GOALS = {
+    "replace": ("put by version / before", 1.03),
+    "get": ("read / before", 1.03),
+    "pair": ("two keys / put by version", 8),
+}
 SLICE_SECONDS = 1
 #: The series that counts the operations of each workload.
 OPERATIONS = {"replace": served("conditional_write"), "get": served("get")}
@@ -38,10 +42,17 @@ def compare_cpu(binary, options):
         for mix, (own, base) in one_round(binary, options):
             ratio, retries = own.cpu_us / base.cpu_us, max(own.retries, base.retries)
             ratios[GOALS[mix]].append(ratio)
-            warning = f" (the machine is too busy: {retries:.2f} retries per operation)" * (retries > RETRIES_MAX)
-            print(f"round {round_index + 1} {GOALS[mix][0]}: {own.cpu_us:.1f} us / {base.cpu_us:.1f} us = {ratio:.3f}{warning}", flush=True)
+            warning = f" (the machine is too busy: {retries:.2f} retries per operation)" * (
+                retries > RETRIES_MAX
+            )
+            print(
+                f"round {round_index + 1} {GOALS[mix][0]}: {own.cpu_us:.1f} us / {base.cpu_us:.1f} us = {ratio:.3f}{warning}",
+                flush=True,
+            )
 
-    print(f"\n{options.rounds} rounds of {options.seconds} s, {options.clients[0]} clients, {options.keys} keys, {options.value_bytes} B values")
+    print(
+        f"\n{options.rounds} rounds of {options.seconds} s, {options.clients[0]} clients, {options.keys} keys, {options.value_bytes} B values"
+    )
     lines = [[title, *summary(values, limit)] for (title, limit), values in ratios.items()]
     table(["NODES' CPU", "MEAN", "95 % CONFIDENCE", "ROUNDS", "GOAL", ""], lines)
 
@@ -58,7 +69,10 @@ def one_round(binary, options):
 
 @contextlib.contextmanager
 def clusters(binaries, options):
-    with tempfile.TemporaryDirectory(prefix="shoal-compare-") as directory, contextlib.ExitStack() as stack:
+    with (
+        tempfile.TemporaryDirectory(prefix="shoal-compare-") as directory,
+        contextlib.ExitStack() as stack,
+    ):
         systems = []
         for index, binary in enumerate(binaries):
             systems.append(Shoal(f"shoal-{index}", pathlib.Path(directory), binary, None, options))
@@ -69,12 +83,27 @@ def clusters(binaries, options):
 
 
 def bench(mix, options):
-    return ["bench", "--mix", mix, "--clients", options.clients[0], "--keys", options.keys, "--value-bytes", options.value_bytes]
+    return [
+        "bench",
+        "--mix",
+        mix,
+        "--clients",
+        options.clients[0],
+        "--keys",
+        options.keys,
+        "--value-bytes",
+        options.value_bytes,
+    ]
 
 
 def alternating(system, options):
     """Returns the `Cost` of `pair` and of `replace`. Both have the retries of the whole run."""
-    arguments = ["--seconds", SLICE_SECONDS, "--rounds", max(1, round(options.seconds / SLICE_SECONDS))]
+    arguments = [
+        "--seconds",
+        SLICE_SECONDS,
+        "--rounds",
+        max(1, round(options.seconds / SLICE_SECONDS)),
+    ]
     arguments += [word for pid in system.servers.pids() for word in ("--pid", pid)]
     phases = system.servers.run(*bench("pair,replace", options), *arguments)
     if not phases or any(phase["errors"] for phase in phases):
@@ -88,15 +117,26 @@ def simultaneous(systems, mix, options):
 
     def usage(system):
         metrics = system.metrics()
-        return metrics[OPERATIONS[mix]], sum(map(cpu_seconds, system.servers.pids())), metrics[RETRIES]
+        return (
+            metrics[OPERATIONS[mix]],
+            sum(map(cpu_seconds, system.servers.pids())),
+            metrics[RETRIES],
+        )
 
     def cost(before, after):
         count, seconds, retries = (end - start for start, end in zip(before, after))
-        return Cost(seconds * 1e6 / count, retries / count) if count else fail("no operation succeeded")
+        return (
+            Cost(seconds * 1e6 / count, retries / count)
+            if count
+            else fail("no operation succeeded")
+        )
 
     def has_begun(system):
         # The writes that fill the keys have the label of `replace`.
-        return system.metrics()[OPERATIONS[mix]] > options.keys * (mix == "replace") + options.clients[0]
+        return (
+            system.metrics()[OPERATIONS[mix]]
+            > options.keys * (mix == "replace") + options.clients[0]
+        )
 
     with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor() as pool:
         arguments = bench(mix, options) + ["--filled"] * (mix == "get")
@@ -112,6 +152,11 @@ def summary(ratios, limit):
     """Returns the cells for a goal. It is undecided if its limit lies in the confidence interval of the mean."""
     mean, count = statistics.mean(ratios), len(ratios)
     margin = STUDENT[: count - 1][-1] * statistics.stdev(ratios) / count**0.5
-    verdict = "met" if mean + margin <= limit else "missed" if mean - margin > limit else "undecided"
-    spans = [f"{low:.3f} to {high:.3f}" for low, high in [(mean - margin, mean + margin), (min(ratios), max(ratios))]]
+    verdict = (
+        "met" if mean + margin <= limit else "missed" if mean - margin > limit else "undecided"
+    )
+    spans = [
+        f"{low:.3f} to {high:.3f}"
+        for low, high in [(mean - margin, mean + margin), (min(ratios), max(ratios))]
+    ]
     return [f"{mean:.3f}", *spans, f"at most {limit}", verdict]

@@ -28,7 +28,9 @@ class ShoalStreams:
     def write(self, value):
         """Writes a value, and returns the text by which its events are recognized."""
         url = f"http://{self.system.endpoints[0]}/v1/data/cache/room/key"
-        request = urllib.request.Request(url, json.dumps(value).encode(), {"Authorization": self.authorization}, method="PUT")
+        request = urllib.request.Request(
+            url, json.dumps(value).encode(), {"Authorization": self.authorization}, method="PUT"
+        )
         urllib.request.urlopen(request, timeout=WAIT_SECONDS).close()
         return value
 
@@ -37,12 +39,19 @@ class EtcdStreams:
     opened = b'"created":true'
 
     def __init__(self, system):
-        body = json.dumps({"create_request": {"key": encoded("room/"), "range_end": encoded("room0")}})
+        body = json.dumps(
+            {"create_request": {"key": encoded("room/"), "range_end": encoded("room0")}}
+        )
         self.system = system
         self.request = f"POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}"
 
     def write(self, value):
-        self.system.post(self.system.endpoints[0], "kv/put", {"key": encoded("room/key"), "value": encoded(value)}, WAIT_SECONDS)
+        self.system.post(
+            self.system.endpoints[0],
+            "kv/put",
+            {"key": encoded("room/key"), "value": encoded(value)},
+            WAIT_SECONDS,
+        )
         return encoded(value)
 
 
@@ -61,8 +70,16 @@ def fanout(systems, options):
     lines = []
     for name, results in rounds.items():
         ratio = statistics.median(own[1] / etcd[1] for own, etcd in zip(results, rounds["etcd"]))
-        lines.append([name, *(f"{statistics.median(column):.2f}" for column in zip(*results)), f"{ratio:.2f}"])
-    print(f"{options.watchers} watchers, {options.rounds} rounds of {WRITES} writes; events and CPU are for each write and watcher")
+        lines.append(
+            [
+                name,
+                *(f"{statistics.median(column):.2f}" for column in zip(*results)),
+                f"{ratio:.2f}",
+            ]
+        )
+    print(
+        f"{options.watchers} watchers, {options.rounds} rounds of {WRITES} writes; events and CPU are for each write and watcher"
+    )
     table(["SYSTEM", "EVENTS", "SERVERS CPU us", "ms UNTIL ALL HAVE IT", "CPU / ETCD"], lines)
 
 
@@ -72,7 +89,9 @@ def measure(streams, round_number, options):
     with contextlib.ExitStack() as stack:
         selector = stack.enter_context(selectors.DefaultSelector())
         for number in range(options.watchers):
-            connection = stack.enter_context(socket.create_connection(endpoints[number % len(endpoints)].split(":")))
+            connection = stack.enter_context(
+                socket.create_connection(endpoints[number % len(endpoints)].split(":"))
+            )
             connection.sendall(streams.request.encode())
             selector.register(connection, selectors.EVENT_READ)
         receive(selector, streams.opened)
@@ -81,11 +100,18 @@ def measure(streams, round_number, options):
         before = sum(cpu_seconds(process.pid) for process in processes)
         for number in range(WRITES):
             began = time.monotonic()
-            count, ended = receive(selector, streams.write(f"{round_number} {number} ".ljust(options.value_bytes, "x")).encode())
+            count, ended = receive(
+                selector,
+                streams.write(f"{round_number} {number} ".ljust(options.value_bytes, "x")).encode(),
+            )
             events += count
             delays.append(ended - began)
         used = sum(cpu_seconds(process.pid) for process in processes) - before
-    return events / WRITES / options.watchers, 1e6 * used / WRITES / options.watchers, 1e3 * statistics.median(delays)
+    return (
+        events / WRITES / options.watchers,
+        1e6 * used / WRITES / options.watchers,
+        1e3 * statistics.median(delays),
+    )
 
 
 def receive(selector, mark):
@@ -96,7 +122,9 @@ def receive(selector, mark):
         if time.monotonic() > deadline:
             fail(f"{len(waiting)} streams lack an event")
         for key, _ in ready:
-            texts[key.fd] += key.fileobj.recv(1 << 16) or fail(f"a stream has ended: {texts[key.fd][-200:]}")
+            texts[key.fd] += key.fileobj.recv(1 << 16) or fail(
+                f"a stream has ended: {texts[key.fd][-200:]}"
+            )
             if key.fd in waiting and mark in texts[key.fd]:
                 waiting.remove(key.fd)
                 ended = time.monotonic()

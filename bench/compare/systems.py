@@ -28,10 +28,29 @@ class Peer:
     def run_once(self, clients, options, number, mix, keys):
         if not (mix := [op for op in mix if op not in self.unsupported_mixes]):
             return {}
-        arguments = [self.load, "--system", self.interface, "--clients", str(clients), "--seconds", str(options.seconds)]
+        arguments = [
+            self.load,
+            "--system",
+            self.interface,
+            "--clients",
+            str(clients),
+            "--seconds",
+            str(options.seconds),
+        ]
         arguments += [word for op in mix for word in ("--mix", op)]
-        arguments += ["--seed", str(number), "--keys", str(keys), "--value-bytes", str(options.value_bytes)]
-        arguments += ["--credential", self.credential, *["--own-connections"] * options.own_connections]
+        arguments += [
+            "--seed",
+            str(number),
+            "--keys",
+            str(keys),
+            "--value-bytes",
+            str(options.value_bytes),
+        ]
+        arguments += [
+            "--credential",
+            self.credential,
+            *["--own-connections"] * options.own_connections,
+        ]
         for endpoint in self.endpoints:
             arguments += ["--endpoint", endpoint]
         for process in self.processes:
@@ -40,7 +59,9 @@ class Peer:
             arguments.append("--filled")
         self.is_filled = True
         done = subprocess.run(arguments, stdout=subprocess.PIPE, check=True)
-        return by_operation(map(json.loads, done.stdout.splitlines()), [process.pid for process in self.processes])
+        return by_operation(
+            map(json.loads, done.stdout.splitlines()), [process.pid for process in self.processes]
+        )
 
     def version(self):
         return subprocess.check_output([find(self.program), "--version"], text=True).splitlines()[0]
@@ -67,14 +88,18 @@ class Redis(Peer):
             if n > 0:
                 arguments += ["--replicaof", "127.0.0.1", str(ports[0])]
             with open(directory / f"redis-{n}.log", "wb") as log:
-                self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
+                self.processes.append(
+                    subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+                )
 
     def ready(self):
         wait_until(self.has_replicas, self.processes, "Redis")
 
     def has_replicas(self):
         try:
-            with socket.create_connection(("127.0.0.1", int(self.endpoints[0].split(":")[1])), timeout=1) as connection:
+            with socket.create_connection(
+                ("127.0.0.1", int(self.endpoints[0].split(":")[1])), timeout=1
+            ) as connection:
                 connection.sendall(b"INFO replication\r\n")
                 return connection.recv(4096).count(b"state=online") == 2
         except OSError:
@@ -111,23 +136,39 @@ class Etcd(Peer):
             arguments += ["--initial-cluster", members, "--initial-cluster-state", "new"]
             # With the default intervals, a busy machine would cause elections, and these would be measured,
             # too.
-            arguments += ["--heartbeat-interval", "300", "--election-timeout", "3000"] * (not options.consistent)
-            arguments += ["--quota-backend-bytes", str(8 << 30), "--logger", "zap", "--log-level", "error"]
+            arguments += ["--heartbeat-interval", "300", "--election-timeout", "3000"] * (
+                not options.consistent
+            )
+            arguments += [
+                "--quota-backend-bytes",
+                str(8 << 30),
+                "--logger",
+                "zap",
+                "--log-level",
+                "error",
+            ]
             with open(directory / f"etcd-{n}.log", "wb") as log:
-                self.processes.append(subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
+                self.processes.append(
+                    subprocess.Popen(arguments, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+                )
 
     def ready(self):
         wait_until(lambda: all(map(self.is_healthy, self.endpoints)), self.processes, "etcd")
 
     def outage_seconds(self, _options):
         """Kills the leader, and returns the time until another member takes a write."""
-        statuses = [self.post(endpoint, "maintenance/status", {}, START_SECONDS) for endpoint in self.endpoints]
+        statuses = [
+            self.post(endpoint, "maintenance/status", {}, START_SECONDS)
+            for endpoint in self.endpoints
+        ]
         index = [status["header"]["member_id"] for status in statuses].index(statuses[0]["leader"])
         self.processes[index].kill()
         began = time.monotonic()
         while time.monotonic() < began + START_SECONDS:
             try:
-                self.post(self.endpoints[index - 1], "kv/put", {"key": "YQ==", "value": "YQ=="}, 0.05)
+                self.post(
+                    self.endpoints[index - 1], "kv/put", {"key": "YQ==", "value": "YQ=="}, 0.05
+                )
                 return time.monotonic() - began
             except OSError:
                 pass
@@ -135,7 +176,9 @@ class Etcd(Peer):
 
     @staticmethod
     def post(endpoint, path, document, seconds):
-        with urllib.request.urlopen(f"http://{endpoint}/v3/{path}", json.dumps(document).encode(), seconds) as response:
+        with urllib.request.urlopen(
+            f"http://{endpoint}/v3/{path}", json.dumps(document).encode(), seconds
+        ) as response:
             return json.load(response)
 
     @staticmethod
@@ -170,7 +213,11 @@ class Garage(Peer):
             """)
             with open(directory / f"garage-{n}.log", "wb") as log:
                 arguments = [self.program, "-c", f"garage-{n}.toml", "server"]
-                self.processes.append(subprocess.Popen(arguments, cwd=directory, env={"RUST_LOG": "error"}, stdout=log, stderr=log))
+                self.processes.append(
+                    subprocess.Popen(
+                        arguments, cwd=directory, env={"RUST_LOG": "error"}, stdout=log, stderr=log
+                    )
+                )
 
     def ready(self):
         nodes = [self.command("node id -q", n) for n in range(3)]
@@ -187,7 +234,14 @@ class Garage(Peer):
         self.command(f"bucket allow --read --write bench --key {key}")
         for n in range(3):
             self.command("bucket info bench", n, shows=key)
-        self.credential = ",".join([key, secret, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), *(node[:16] for node in nodes)])
+        self.credential = ",".join(
+            [
+                key,
+                secret,
+                time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()),
+                *(node[:16] for node in nodes),
+            ]
+        )
 
     def command(self, words, n=0, shows=""):
         """Repeats a command at one node until it succeeds and `shows` a text. Returns its output."""
@@ -195,7 +249,9 @@ class Garage(Peer):
 
         def succeeds():
             nonlocal done
-            done = subprocess.run(arguments, cwd=self.directory, capture_output=True, text=True, check=False)
+            done = subprocess.run(
+                arguments, cwd=self.directory, capture_output=True, text=True, check=False
+            )
             return done.returncode == 0 and shows in done.stdout
 
         wait_until(succeeds, self.processes, f"Garage ({words})")
@@ -212,15 +268,29 @@ class Shoal(Peer):
         directory = directory / name
         directory.mkdir()
         self.kind = ["--consistent"] if options.consistent else ["--conflict", "lww"]
-        self.kind += ["--layout", "collection" if options.http or options.watchers or "e" in options.mix else "key"]
+        self.kind += [
+            "--layout",
+            "collection" if options.http or options.watchers or "e" in options.mix else "key",
+        ]
         self.servers = servers.Servers(binary, directory, 3)
         self.servers.start_all()
-        self.processes, self.endpoints = self.servers.processes, [f"127.0.0.1:{port}" for port in self.servers.ports]
+        self.processes, self.endpoints = (
+            self.servers.processes,
+            [f"127.0.0.1:{port}" for port in self.servers.ports],
+        )
 
     def ready(self):
-        wait_until(lambda: self.servers.run("keyspace", "create", "cache", *self.kind) is not None, self.processes, "Shoal")
-        self.credential = self.servers.run("token", "create", "bench", "--grant", "write:cache")[0]["token"]
-        self.monitor = self.servers.run("token", "create", "monitor", "--grant", "read:*")[0]["token"]
+        wait_until(
+            lambda: self.servers.run("keyspace", "create", "cache", *self.kind) is not None,
+            self.processes,
+            "Shoal",
+        )
+        self.credential = self.servers.run("token", "create", "bench", "--grant", "write:cache")[0][
+            "token"
+        ]
+        self.monitor = self.servers.run("token", "create", "monitor", "--grant", "read:*")[0][
+            "token"
+        ]
         wait_until(self.has_metrics, self.processes, "Shoal")
 
     def has_metrics(self):
@@ -233,9 +303,16 @@ class Shoal(Peer):
         """Returns the sum of each series over the nodes; 0 for one that they lack."""
         sums = collections.Counter()
         for node in nodes:
-            request = urllib.request.Request(f"http://{self.endpoints[node]}/metrics", headers={"Authorization": f"Bearer {self.monitor}"})
+            request = urllib.request.Request(
+                f"http://{self.endpoints[node]}/metrics",
+                headers={"Authorization": f"Bearer {self.monitor}"},
+            )
             with urllib.request.urlopen(request, timeout=START_SECONDS) as response:
-                series = (line.rsplit(" ", 1) for line in response.read().decode().splitlines() if line.startswith("shoal_"))
+                series = (
+                    line.rsplit(" ", 1)
+                    for line in response.read().decode().splitlines()
+                    if line.startswith("shoal_")
+                )
                 sums.update({name: float(value) for name, value in series})
         return sums
 
@@ -258,7 +335,13 @@ class Shoal(Peer):
         if not (mix := [op for op in mix if f"- {op}:" in usage]):
             return {}
         arguments = ["bench", "--clients", clients, "--rounds", 1, "--seconds", options.seconds]
-        arguments += ["--keys", keys, "--value-bytes", options.value_bytes, *(word for op in mix for word in ("--mix", op))]
+        arguments += [
+            "--keys",
+            keys,
+            "--value-bytes",
+            options.value_bytes,
+            *(word for op in mix for word in ("--mix", op)),
+        ]
         arguments += ["--connections", clients] * options.own_connections
         for pid in self.servers.pids():
             arguments += ["--pid", pid]
@@ -266,16 +349,34 @@ class Shoal(Peer):
         if self.is_filled and not options.consistent:
             arguments.append("--filled")
         self.is_filled = True
-        return by_operation(self.servers.run(*arguments) or fail("shoal bench failed"), self.servers.pids())
+        return by_operation(
+            self.servers.run(*arguments) or fail("shoal bench failed"), self.servers.pids()
+        )
 
     def outage_seconds(self, options):
         """Kills a node while each of 64 clients adds to any of 64 keys, and returns the longest time that an addition took."""
-        arguments = ["bench", "--mix", "add", "--clients", 64, "--keys", 64, "--rounds", 1, "--seconds", options.seconds + 4]
+        arguments = [
+            "bench",
+            "--mix",
+            "add",
+            "--clients",
+            64,
+            "--keys",
+            64,
+            "--rounds",
+            1,
+            "--seconds",
+            options.seconds + 4,
+        ]
         killer = threading.Timer(3, self.servers.processes[1].kill)
         killer.start()
         [phase] = self.servers.run(*arguments) or fail("shoal bench failed")
         killer.join()
-        return fail(f"{phase['errors']} additions failed") if phase["errors"] else phase["latency_us"]["max"] / 1e6
+        return (
+            fail(f"{phase['errors']} additions failed")
+            if phase["errors"]
+            else phase["latency_us"]["max"] / 1e6
+        )
 
     def blocked_seconds(self):
         """Starts the killed node, and kills it again while it coordinates transfers. Returns the time until each key has taken a write."""
@@ -283,16 +384,27 @@ class Shoal(Peer):
         def write_all(node):
             writes = [{"at": f"cache/bench-number-{n:08}", "add": 0} for n in range(CONTENDED_KEYS)]
             headers = {"Authorization": f"Bearer {self.credential}"}
-            request = urllib.request.Request(f"http://{self.endpoints[node]}/v1/batch", json.dumps(writes).encode(), headers)
-            with contextlib.suppress(OSError), urllib.request.urlopen(request, timeout=START_SECONDS) as response:
+            request = urllib.request.Request(
+                f"http://{self.endpoints[node]}/v1/batch", json.dumps(writes).encode(), headers
+            )
+            with (
+                contextlib.suppress(OSError),
+                urllib.request.urlopen(request, timeout=START_SECONDS) as response,
+            ):
                 return all(result["status"] == 200 for result in json.load(response))
             return False
 
         self.processes[1].wait()
         self.servers.start(1)
         wait_until(lambda: write_all(1), self.processes, "Shoal")
-        with self.loaded("--via", self.endpoints[1], "bench", "--mix", "transfer", "--keys", CONTENDED_KEYS) as load:
-            wait_until(lambda: self.metrics([1])[served("transaction")] >= 10 * CONTENDED_KEYS, [load], "shoal bench")
+        with self.loaded(
+            "--via", self.endpoints[1], "bench", "--mix", "transfer", "--keys", CONTENDED_KEYS
+        ) as load:
+            wait_until(
+                lambda: self.metrics([1])[served("transaction")] >= 10 * CONTENDED_KEYS,
+                [load],
+                "shoal bench",
+            )
             self.processes[1].kill()
             began = time.monotonic()
         return time.monotonic() - began if write_all(0) else fail("the keys stay blocked")
@@ -311,7 +423,9 @@ def memory_bytes(pids):
             # A child may end at any moment.
             with contextlib.suppress(OSError):
                 lines = pathlib.Path(f"/proc/{one}/smaps_rollup").read_text().splitlines()
-                total += sum(int(line.split()[1]) for line in lines if line.startswith("Pss:")) * 1024
+                total += (
+                    sum(int(line.split()[1]) for line in lines if line.startswith("Pss:")) * 1024
+                )
     return total
 
 

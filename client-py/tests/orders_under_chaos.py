@@ -20,7 +20,9 @@ CUSTOMERS = ["ada", "bob", "eve", "joe"]
 BEGAN = datetime.now(timezone.utc)
 
 
-def shop(orders: Orders, customer: str, chaos: "subprocess.Popen[bytes]") -> collections.Counter[str]:
+def shop(
+    orders: Orders, customer: str, chaos: "subprocess.Popen[bytes]"
+) -> collections.Counter[str]:
     """Places, pays and cancels orders until the faults end. Checks the customer's orders, and counts the outcomes."""
     dice, outcomes = random.Random(customer), collections.Counter[str]()
     paid: dict[str, int] = {}
@@ -30,7 +32,10 @@ def shop(orders: Orders, customer: str, chaos: "subprocess.Popen[bytes]") -> col
         order_id = orders.new_id(BEGAN) if step == "place" else dice.choice(list(paid))
         try:
             if step == "place":
-                items = [{"sku": sku, "quantity": dice.randint(1, 3), "cents": 5} for sku in dice.sample(list(STOCK), 2)]
+                items = [
+                    {"sku": sku, "quantity": dice.randint(1, 3), "cents": 5}
+                    for sku in dice.sample(list(STOCK), 2)
+                ]
                 orders.place(customer, order_id, items)
                 paid[order_id] = 0
             elif step == "pay":
@@ -49,7 +54,11 @@ def shop(orders: Orders, customer: str, chaos: "subprocess.Popen[bytes]") -> col
                 uncertain.add(order_id)
                 paid.pop(order_id, None)
 
-    found = {str(row.key): row.value["paid_cents"] for row in orders.open_of(customer) if row.key not in uncertain}
+    found = {
+        str(row.key): row.value["paid_cents"]
+        for row in orders.open_of(customer)
+        if row.key not in uncertain
+    }
     assert found == paid, (found, paid)
     return outcomes
 
@@ -68,14 +77,21 @@ def main(stack: ExitStack) -> None:
     directory = stack.enter_context(tempfile.TemporaryDirectory())
 
     def dev(*arguments: str) -> "subprocess.Popen[bytes]":
-        process = stack.enter_context(subprocess.Popen([PROGRAM, "--json", "dev", *arguments], cwd=directory, stdout=subprocess.PIPE))
+        process = stack.enter_context(
+            subprocess.Popen(
+                [PROGRAM, "--json", "dev", *arguments], cwd=directory, stdout=subprocess.PIPE
+            )
+        )
         stack.callback(process.terminate)
         return process
 
     greeting = dev("--port-base", str(free_port_base())).stdout
     assert greeting
     urls = [f"http://{node['address']}" for node in json.loads(greeting.readline())["nodes"]]
-    services = [Orders(stack.enter_context(Client(urls[n % 3 :] + urls[: n % 3], timeout=TIMEOUT))) for n in range(len(CUSTOMERS))]
+    services = [
+        Orders(stack.enter_context(Client(urls[n % 3 :] + urls[: n % 3], timeout=TIMEOUT)))
+        for n in range(len(CUSTOMERS))
+    ]
     orders = services[0]
     orders.set_up()
     for sku, quantity in STOCK.items():
@@ -83,7 +99,10 @@ def main(stack: ExitStack) -> None:
 
     chaos = dev("chaos", "--seed", "1", "--for", "2m")
     with ThreadPoolExecutor(len(CUSTOMERS)) as pool:
-        outcomes = sum(pool.map(shop, services, CUSTOMERS, [chaos] * len(CUSTOMERS)), collections.Counter[str]())
+        outcomes = sum(
+            pool.map(shop, services, CUSTOMERS, [chaos] * len(CUSTOMERS)),
+            collections.Counter[str](),
+        )
     print(dict(outcomes))
     assert chaos.returncode == 0 and {"place", "pay", "cancel", "out of stock"} <= set(outcomes)
 

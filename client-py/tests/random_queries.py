@@ -44,7 +44,11 @@ class Oracle:
     def __init__(self, collections: dict[str, dict[str, Json]]) -> None:
         self.database = sqlite3.connect(":memory:")
         self.database.execute("CREATE TABLE documents(collection TEXT, key TEXT, json TEXT)")
-        rows = [(name, key, json.dumps(value)) for name, values in collections.items() for key, value in values.items()]
+        rows = [
+            (name, key, json.dumps(value))
+            for name, values in collections.items()
+            for key, value in values.items()
+        ]
         self.database.executemany("INSERT INTO documents VALUES (?, ?, ?)", rows)
         self.database.executescript(FIELDS)
 
@@ -62,7 +66,9 @@ class Oracle:
                 found = self.database.execute(sql).fetchall()
                 values = [bool(term) if kind == 2 else term for kind, term in found] or [None]
                 total = float(sum(Fraction(repr(term)) for kind, term in found if kind == 3))
-                totals[function][path] = {"sum": total, "min": values[0], "max": values[-1]}[function]
+                totals[function][path] = {"sum": total, "min": values[0], "max": values[-1]}[
+                    function
+                ]
         return totals
 
 
@@ -74,17 +80,29 @@ def selected(row: Json, query: Json) -> Any:
             return value
         if isinstance(value, list):
             return [cut(one, path) for one in value if isinstance(one, dict)]
-        return {name: cut(one, [*path, name]) for name, one in value.items() if stays(one, [*path, name])}
+        return {
+            name: cut(one, [*path, name])
+            for name, one in value.items()
+            if stays(one, [*path, name])
+        }
 
     def stays(value: Any, path: list[str]) -> bool:
-        return path in paths or isinstance(value, (dict, list)) and any(other[: len(path)] == path for other in paths)
+        return (
+            path in paths
+            or isinstance(value, (dict, list))
+            and any(other[: len(path)] == path for other in paths)
+        )
 
     paths = [re.split(r"(?<!\\)\.", path) for path in query.get("select", [])]
     return cut(row, []) if paths else row
 
 
 def tests_of(where: Json) -> Json:
-    return {path: tests if isinstance(tests, dict) else {"eq": tests} for path, tests in where.items() if path != "or"}
+    return {
+        path: tests if isinstance(tests, dict) else {"eq": tests}
+        for path, tests in where.items()
+        if path != "or"
+    }
 
 
 def conjunction(where: Json) -> str:
@@ -102,14 +120,20 @@ def conjunction(where: Json) -> str:
 def sql_of(query: Json, result: str = "collection, key") -> str:
     where = tests_of(query["where"])
     bounds = {"from": "key >= {}", "to": "key < {}", "prefix": "instr(key, {}) = 1"}
-    conditions = [conjunction(query["where"]), *(bound.format(quoted(query[name])) for name, bound in bounds.items() if name in query)]
+    conditions = [
+        conjunction(query["where"]),
+        *(bound.format(quoted(query[name])) for name, bound in bounds.items() if name in query),
+    ]
 
     direction, columns = "DESC" if query.get("reverse") else "ASC", ["collection", "key"]
     ranged = [path for path, tests in where.items() if tests.keys() & {*RANGES, "prefix"}]
     if order := query.get("order", ranged[0] if len(ranged) == 1 else None):
         first = f"{terms(order, where.get(order, {}))} ORDER BY kind {direction}, term {direction} LIMIT 1"
         conditions.append(f"EXISTS (SELECT 1 {first})")
-        columns[:0] = [f"(SELECT kind {first})", f"(SELECT iif(kind = 4, substr(CAST(term AS BLOB), 1, 1024), term) {first})"]
+        columns[:0] = [
+            f"(SELECT kind {first})",
+            f"(SELECT iif(kind = 4, substr(CAST(term AS BLOB), 1, 1024), term) {first})",
+        ]
     ordering = ", ".join(f"{column} {direction}" for column in columns)
     return f"SELECT {result} FROM documents WHERE {' AND '.join(conditions)} ORDER BY {ordering}"
 
@@ -127,9 +151,13 @@ def terms(path: str, tests: Json) -> str:
     conditions = [reached(path), "kind IS NOT NULL"]
     for operator, operand in tests.items():
         if operator in ("eq", "in"):
-            conditions.append(f"(kind, term) IN {operands(operand if operator == 'in' else [operand])}")
+            conditions.append(
+                f"(kind, term) IN {operands(operand if operator == 'in' else [operand])}"
+            )
         elif operator in RANGES:
-            conditions.append(f"kind = {operands([operand], KIND)} AND (kind, term) {RANGES[operator]} {operands([operand])}")
+            conditions.append(
+                f"kind = {operands([operand], KIND)} AND (kind, term) {RANGES[operator]} {operands([operand])}"
+            )
         elif operator == "prefix":
             conditions.append(f"kind = 4 AND instr(term, {quoted(operand)}) = 1")
     return " AND ".join(conditions)
@@ -155,21 +183,35 @@ class Dataset:
 
     def __init__(self, source: Source, seed: int, rows_count: int = 60) -> None:
         self.name, self.indexed, self.compound = source.name, source.indexed, source.compound
-        self.random, rows, title = random.Random(f"{source.name} {seed}"), list(source.rows), source.title
+        self.random, rows, title = (
+            random.Random(f"{source.name} {seed}"),
+            list(source.rows),
+            source.title,
+        )
 
         # The sample has three rows of each rare form, such as a title that is a number.
         self.random.shuffle(rows)
         forms: dict[object, list[int]] = {}
         for at, row in enumerate(rows):
-            for form in dict.fromkeys((path, type(value), not isinstance(value, str) or value.isascii()) for path, value in walk(row)):
+            for form in dict.fromkeys(
+                (path, type(value), not isinstance(value, str) or value.isascii())
+                for path, value in walk(row)
+            ):
                 forms.setdefault(form, []).append(at)
-        chosen = dict.fromkeys([*(at for all_of_form in forms.values() for at in all_of_form[:3]), *range(len(rows))])
-        self.rows = {f"{rows[at].get(title, '')} {at}": rows[at] for at in itertools.islice(chosen, rows_count)}
+        chosen = dict.fromkeys(
+            [*(at for all_of_form in forms.values() for at in all_of_form[:3]), *range(len(rows))]
+        )
+        self.rows = {
+            f"{rows[at].get(title, '')} {at}": rows[at]
+            for at in itertools.islice(chosen, rows_count)
+        }
 
         self.fields = {key: list(walk(row)) for key, row in self.rows.items()}
         self.operands: dict[str, list[Any]] = {"no.such\\.field": [None]}
         for path, value in itertools.chain(*self.fields.values()):
-            self.operands.setdefault(path, [None]).extend([] if isinstance(value, (dict, list)) else [value])
+            self.operands.setdefault(path, [None]).extend(
+                [] if isinstance(value, (dict, list)) else [value]
+            )
 
     def query(self) -> Json:
         """Returns a query. Most of its conditions fit one row, so that few results are empty."""
@@ -180,40 +222,75 @@ class Dataset:
             query["order"] = self.random.choice([*paths, self.path(key)])
         if chance() < 0.2:
             *equal, last = self.compound
-            where = {path: self.term(key, path) if chance() < 0.85 else self.tests(key, path) for path in equal}
-            query = {"where": where | ({last: self.tests(key, last)} if chance() < 0.5 else {})} | ({"order": last} if chance() < 0.7 else {})
+            where = {
+                path: self.term(key, path) if chance() < 0.85 else self.tests(key, path)
+                for path in equal
+            }
+            query = {"where": where | ({last: self.tests(key, last)} if chance() < 0.5 else {})} | (
+                {"order": last} if chance() < 0.7 else {}
+            )
         if chance() < 0.25:
             others = self.random.choices(list(self.rows), k=self.random.randint(0, 4))
-            query["where"] = (query["where"] if chance() < 0.6 else {}) | {"or": [self.branch(one) for one in sorted([key, *others])]}
+            query["where"] = (query["where"] if chance() < 0.6 else {}) | {
+                "or": [self.branch(one) for one in sorted([key, *others])]
+            }
         elif chance() < 0.15:
             path = self.path(key)
-            choices = self.random.choices(self.operands[path], k=self.random.choice([4, 10, 30, 99]))
+            choices = self.random.choices(
+                self.operands[path], k=self.random.choice([4, 10, 30, 99])
+            )
             query["where"][path] = {"in": [self.term(key, path), *dict.fromkeys(choices)]}
         if chance() < 0.25:
-            query["select"] = [self.path(key), *self.random.choices(list(self.operands), k=self.random.randint(0, 4))]
+            query["select"] = [
+                self.path(key),
+                *self.random.choices(list(self.operands), k=self.random.randint(0, 4)),
+            ]
 
         keys = [key, *self.random.choices(list(self.rows), k=2)]
-        query |= {name: bound for name, bound in [("from", min(keys)), ("to", max(keys)), ("prefix", key[:1])] if chance() < 0.1}
+        query |= {
+            name: bound
+            for name, bound in [("from", min(keys)), ("to", max(keys)), ("prefix", key[:1])]
+            if chance() < 0.1
+        }
         if chance() < 0.5:
             query["limit"] = self.random.randint(1, 20)
         return {**query, "reverse": chance() < 0.4}
 
     def aggregates(self) -> dict[str, list[str]]:
         """Returns the paths for some of `sum`, `min` and `max`, or for none."""
-        key, functions = self.random.choice(list(self.rows)), self.random.sample(["sum", "min", "max"], self.random.randint(0, 3))
-        return {function: [self.path(key) for _ in range(self.random.randint(1, 2))] for function in functions}
+        key, functions = (
+            self.random.choice(list(self.rows)),
+            self.random.sample(["sum", "min", "max"], self.random.randint(0, 3)),
+        )
+        return {
+            function: [self.path(key) for _ in range(self.random.randint(1, 2))]
+            for function in functions
+        }
 
     def branch(self, key: str) -> Json:
         paths = [self.path(key) for _ in range(self.random.choice([1, 1, 2]))]
         # A union of index ranges needs a comparison in every branch.
-        return {path: self.term(key, path) if self.random.random() < 0.4 else self.tests(key, path) for path in paths}
+        return {
+            path: self.term(key, path) if self.random.random() < 0.4 else self.tests(key, path)
+            for path in paths
+        }
 
     def term(self, key: str, path: str) -> Any:
-        return self.random.choice([value for at, value in self.fields[key] if at == path and not isinstance(value, (dict, list))] or [None])
+        return self.random.choice(
+            [
+                value
+                for at, value in self.fields[key]
+                if at == path and not isinstance(value, (dict, list))
+            ]
+            or [None]
+        )
 
     def path(self, key: str) -> str:
         own = [path for path, _ in self.fields[key]]
-        [paths] = self.random.choices([[path for path in self.indexed if path in own] or own, own, list(self.operands)], [7, 2, 1])
+        [paths] = self.random.choices(
+            [[path for path in self.indexed if path in own] or own, own, list(self.operands)],
+            [7, 2, 1],
+        )
         return self.random.choice(paths)
 
     def tests(self, key: str, path: str) -> Any:
@@ -221,12 +298,26 @@ class Dataset:
         own = self.term(key, path)
         others = self.random.choices(self.operands[path], k=3)
         if chance() < 0.1:
-            near = [float(own), own + 0.5, -own] if isinstance(own, (int, float)) else [f"{own}é", str(own)[:128]]
+            near = (
+                [float(own), own + 0.5, -own]
+                if isinstance(own, (int, float))
+                else [f"{own}é", str(own)[:128]]
+            )
             own = choice([*near, str(own), None, False, True, 0, ""])
-        alike = sorted([own, *(other for other in others if other is not None and type(other) is type(own))])
+        alike = sorted(
+            [own, *(other for other in others if other is not None and type(other) is type(own))]
+        )
 
         lower, upper = {choice(["gt", "ge"]): alike[0]}, {choice(["lt", "le"]): alike[-1]}
-        tests: list[Json] = [{"eq": own}, {"ne": others[0]}, {"in": [own, *others]}, {"exists": chance() < 0.7}, lower, upper, lower | upper]
+        tests: list[Json] = [
+            {"eq": own},
+            {"ne": others[0]},
+            {"in": [own, *others]},
+            {"exists": chance() < 0.7},
+            lower,
+            upper,
+            lower | upper,
+        ]
         if isinstance(own, str):
             tests.append({"prefix": own[: choice([0, 1, 3, 130])]})
         return own if chance() < 0.15 else choice(tests) | (choice(tests) if chance() < 0.2 else {})
@@ -250,23 +341,61 @@ def read(name: str) -> Any:
 
 def flights(rows_count: int) -> Dataset:
     """Returns up to 5,000 small rows, of which many have equal terms."""
-    return Dataset(Source("flights", read("flights-5k"), "date", ["delay", "distance", "destination"], ["origin", "delay"]), 0, rows_count)
+    return Dataset(
+        Source(
+            "flights",
+            read("flights-5k"),
+            "date",
+            ["delay", "distance", "destination"],
+            ["origin", "delay"],
+        ),
+        0,
+        rows_count,
+    )
 
 
 def datasets(seed: int) -> list[Dataset]:
     days = itertools.groupby(read("football")[:100], lambda match: match["date"])
     mixed = [{"id": date, "matches": list(matches)} for date, matches in days]
-    mixed += read("monarchs") + read("weekly-weather") + read("londonBoroughs")["objects"]["boroughs"]["geometries"][:10]
+    mixed += (
+        read("monarchs")
+        + read("weekly-weather")
+        + read("londonBoroughs")["objects"]["boroughs"]["geometries"][:10]
+    )
     quakes, felt = read("earthquakes")["features"], "properties.felt"
     sources = [
         # Nulls, integers among fractions, and titles that are numbers or not ASCII.
-        Source("movies", read("movies"), "Title", ["Title", "IMDB Rating", "Major Genre"], ["Major Genre", "MPAA Rating", "IMDB Rating"]),
+        Source(
+            "movies",
+            read("movies"),
+            "Title",
+            ["Title", "IMDB Rating", "Major Genre"],
+            ["Major Genre", "MPAA Rating", "IMDB Rating"],
+        ),
         # Nested objects, and arrays of numbers with either sign.
-        Source("quakes", quakes, "id", ["geometry.coordinates", "properties.mag", felt], ["type", "properties.net", "properties.tz", felt]),
+        Source(
+            "quakes",
+            quakes,
+            "id",
+            ["geometry.coordinates", "properties.mag", felt],
+            ["type", "properties.net", "properties.tz", felt],
+        ),
         # Arrays of texts, empty arrays, and long texts.
-        Source("gallery", read("gallery-examples"), "example_name", ["datasets", "description", "spec_url"], ["datasets", "description"]),
+        Source(
+            "gallery",
+            read("gallery-examples"),
+            "example_name",
+            ["datasets", "description", "spec_url"],
+            ["datasets", "description"],
+        ),
         # Missing fields, booleans, and arrays of objects and of arrays.
-        Source("mixed", mixed, "id", ["id", "matches.home_team", "matches.home_score"], ["matches.home_team", "matches.home_score"]),
+        Source(
+            "mixed",
+            mixed,
+            "id",
+            ["id", "matches.home_team", "matches.home_score"],
+            ["matches.home_team", "matches.home_score"],
+        ),
     ]
     return [Dataset(source, seed) for source in sources]
 
@@ -277,8 +406,19 @@ def sample(dataset: Dataset, count: int) -> Json:
     for _ in range(count):
         query, aggregates = dataset.query(), dataset.aggregates()
         keys = [key for _, key in oracle.find(query)][: query.get("limit")]
-        found = [[key, selected(dataset.rows[key], query)] for key in keys] if "select" in query else keys
-        queries.append({"query": query, "found": found, "aggregates": aggregates, "totals": oracle.aggregate(query, aggregates)})
+        found = (
+            [[key, selected(dataset.rows[key], query)] for key in keys]
+            if "select" in query
+            else keys
+        )
+        queries.append(
+            {
+                "query": query,
+                "found": found,
+                "aggregates": aggregates,
+                "totals": oracle.aggregate(query, aggregates),
+            }
+        )
     return {"name": dataset.name, "rows": dataset.rows, "queries": queries}
 
 

@@ -27,7 +27,13 @@ CASES = json.loads((ROOT / "client-py/tests/cases.json").read_text())
 
 
 def member(value: Any, name: str) -> Any:
-    return value[name] if isinstance(value, dict) else value[int(name)] if isinstance(value, list) else getattr(value, name)
+    return (
+        value[name]
+        if isinstance(value, dict)
+        else value[int(name)]
+        if isinstance(value, list)
+        else getattr(value, name)
+    )
 
 
 def argument(value: Any, named: dict[str, Any]) -> Any:
@@ -39,7 +45,11 @@ def argument(value: Any, named: dict[str, Any]) -> Any:
         case {"$address": parts}:
             return Address(*argument(parts, named))
         case {"$operation": calls}:
-            return reduce(lambda one, call: getattr(one, call[0])(*call[1:]), argument(calls, named), Operation)
+            return reduce(
+                lambda one, call: getattr(one, call[0])(*call[1:]),
+                argument(calls, named),
+                Operation,
+            )
         case {"$append": element}:
             return lambda values: [*values, element]
         case {"$calls": calls}:
@@ -52,14 +62,25 @@ def argument(value: Any, named: dict[str, Any]) -> Any:
 def shown(result: Any, expected: Any) -> Any:
     """Returns the parts of a result that are expected."""
     if isinstance(expected, dict) and result is not None:
-        return {name: shown(member(result, name), None if name == "value" else one) for name, one in expected.items()}
+        return {
+            name: shown(member(result, name), None if name == "value" else one)
+            for name, one in expected.items()
+        }
     if isinstance(expected, list) and len(expected) == len(result):
         return list(map(shown, result, expected))
-    return sorted(result) if isinstance(result, set) else result.start if isinstance(result, range) else result
+    return (
+        sorted(result)
+        if isinstance(result, set)
+        else result.start
+        if isinstance(result, range)
+        else result
+    )
 
 
 def perform(step: dict[str, Any], named: dict[str, Any], held: ExitStack) -> Any:
-    result = getattr(named[step.get("on", "client")], step["call"])(*argument(step["args"], named), **argument(step.get("options", {}), named))
+    result = getattr(named[step.get("on", "client")], step["call"])(
+        *argument(step["args"], named), **argument(step.get("options", {}), named)
+    )
     if not inspect.isgenerator(result):
         return held.enter_context(result) if step["call"] == "lock" else result
     rows = []
@@ -75,11 +96,21 @@ class Cases(unittest.TestCase):
     def test_each_step_has_its_result(self) -> None:
         servers, token, urls = start()
         for kind in ["docs --conflict delete-wins", "app --conflict siblings", "core --consistent"]:
-            self.assertIsNotNone(servers.run("--timeout", TIMEOUT, "keyspace", "create", *kind.split()))
-        self.assertIsNotNone(servers.run("--timeout", TIMEOUT, "policy", "apply", ROOT / "client-py/tests/cases.toml"))
+            self.assertIsNotNone(
+                servers.run("--timeout", TIMEOUT, "keyspace", "create", *kind.split())
+            )
+        self.assertIsNotNone(
+            servers.run(
+                "--timeout", TIMEOUT, "policy", "apply", ROOT / "client-py/tests/cases.toml"
+            )
+        )
 
         for case in CASES:
-            with self.subTest(case["name"]), Client(urls, token=token, timeout=TIMEOUT) as client, ExitStack() as held:
+            with (
+                self.subTest(case["name"]),
+                Client(urls, token=token, timeout=TIMEOUT) as client,
+                ExitStack() as held,
+            ):
                 named: dict[str, Any] = {"client": client}
                 for step in case["steps"]:
                     self.check(step, named, held)
@@ -96,4 +127,6 @@ class Cases(unittest.TestCase):
 
     def test_each_method_has_a_case_and_so_a_twin(self) -> None:
         called = {step["call"] for case in CASES for step in case["steps"] if "on" not in step}
-        self.assertEqual({name for name in dir(Client) if name[0] != "_"}, {*called, "close", "repeat"})
+        self.assertEqual(
+            {name for name in dir(Client) if name[0] != "_"}, {*called, "close", "repeat"}
+        )

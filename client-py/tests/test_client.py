@@ -49,10 +49,31 @@ urls: list[str]
 def setUpModule() -> None:
     global servers, token, urls
     servers, token, urls = start()
-    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "docs", "--conflict", "delete-wins") is not None
-    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "app", "--conflict", "siblings") is not None
-    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "core", "--consistent") is not None
-    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "brief", "--conflict", "lww", "--ttl-max", 86400) is not None
+    assert (
+        servers.run("--timeout", TIMEOUT, "keyspace", "create", "docs", "--conflict", "delete-wins")
+        is not None
+    )
+    assert (
+        servers.run("--timeout", TIMEOUT, "keyspace", "create", "app", "--conflict", "siblings")
+        is not None
+    )
+    assert (
+        servers.run("--timeout", TIMEOUT, "keyspace", "create", "core", "--consistent") is not None
+    )
+    assert (
+        servers.run(
+            "--timeout",
+            TIMEOUT,
+            "keyspace",
+            "create",
+            "brief",
+            "--conflict",
+            "lww",
+            "--ttl-max",
+            86400,
+        )
+        is not None
+    )
 
 
 def start_again(node: int) -> None:
@@ -75,7 +96,12 @@ class Lossy(httpx.HTTPTransport):
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         response = super().handle_request(request)
-        if request.method != "GET" and response.is_success and "sessions" not in request.url.path and self.loses():
+        if (
+            request.method != "GET"
+            and response.is_success
+            and "sessions" not in request.url.path
+            and self.loses()
+        ):
             response.close()
             raise httpx.ReadError("lost")
         return response
@@ -95,8 +121,16 @@ class ClusterUrl(unittest.IsolatedAsyncioTestCase):
             self.assertRaisesRegex(ShoalError, "untrusted", shoal.keyspaces)
 
     def test_a_malformed_url_is_refused(self) -> None:
-        for url in "shoal://a/", "shoal://a,/?PIN", "shoal://me@a/?PIN", "shoal://a:99999/?PIN", "shoal://a/?PIN&token=x":
-            self.assertRaisesRegex(ShoalError, "config", Client, url.replace("PIN", "ca=sha256:" + "0" * 64))
+        for url in (
+            "shoal://a/",
+            "shoal://a,/?PIN",
+            "shoal://me@a/?PIN",
+            "shoal://a:99999/?PIN",
+            "shoal://a/?PIN&token=x",
+        ):
+            self.assertRaisesRegex(
+                ShoalError, "config", Client, url.replace("PIN", "ca=sha256:" + "0" * 64)
+            )
 
 
 class Blocking(unittest.TestCase):
@@ -120,21 +154,38 @@ class Blocking(unittest.TestCase):
         inside = ["site", "site:ada"]
         for collection in *inside, "site2":
             self.shoal.put_document(f"docs/{collection}/k", {"n": 1})
-        self.assertEqual([row.collection for row in self.shoal.find("docs/site", below=True)], inside)
+        self.assertEqual(
+            [row.collection for row in self.shoal.find("docs/site", below=True)], inside
+        )
         self.assertEqual(len(self.shoal.collections("docs", below="site")), 2)
-        content = itertools.takewhile(lambda change: change.kind != "caught_up", self.shoal.watch("docs/site", below=True))
+        content = itertools.takewhile(
+            lambda change: change.kind != "caught_up", self.shoal.watch("docs/site", below=True)
+        )
         self.assertEqual({change.entry.collection for change in content}, set(inside))
         self.assertEqual(next(self.shoal.watch("docs/site", initial=False)).kind, "caught_up")
-        self.assertEqual((self.shoal.clear("docs/site", below=True), self.shoal.count("docs/site2")), (2, 1))
+        self.assertEqual(
+            (self.shoal.clear("docs/site", below=True), self.shoal.count("docs/site2")), (2, 1)
+        )
 
     def test_the_examples_of_the_readme_run(self) -> None:
-        for example in re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL):
+        for example in re.findall(
+            "```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL
+        ):
             exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
 
     def test_the_examples_of_transactions_run_although_responses_are_lost(self) -> None:
         losses = itertools.cycle([True, False])
         shoal = self.connect(transport=Lossy(lambda: next(losses)))
-        exec("".join(re.findall("```python\n(.*?)```", (ROOT / "docs/guides/transactions.md").read_text(), re.DOTALL)), {"shoal": shoal})
+        exec(
+            "".join(
+                re.findall(
+                    "```python\n(.*?)```",
+                    (ROOT / "docs/guides/transactions.md").read_text(),
+                    re.DOTALL,
+                )
+            ),
+            {"shoal": shoal},
+        )
         self.assertEqual([entry.value for entry in shoal.scan("core/accounts")], [35, 65])
 
     def test_a_consistent_value_keeps_its_expiry_until_a_plain_put(self) -> None:
@@ -152,18 +203,40 @@ class Blocking(unittest.TestCase):
         orders.Orders(self.shoal).set_up()
         with redirect_stdout(io.StringIO()) as printed:
             orders.main(self.shoal)
-        monday, tuesday = "  2026-03-02 ada shipped paid 0 of 3000", "  2026-03-03 ada open paid 3000 of 3000"
-        wednesday, thursday = "  2026-03-04 bob open paid 0 of 3000", "  2026-03-05 ada open paid 0 of 3000"
+        monday, tuesday = (
+            "  2026-03-02 ada shipped paid 0 of 3000",
+            "  2026-03-03 ada open paid 3000 of 3000",
+        )
+        wednesday, thursday = (
+            "  2026-03-04 bob open paid 0 of 3000",
+            "  2026-03-05 ada open paid 0 of 3000",
+        )
         expected = ["Out of stock: lamp", "In stock: {'lamp': 3}"]
-        expected += ["Orders since Tuesday:", tuesday, wednesday, thursday, "Open orders of Ada:", tuesday, thursday, "Ada owes 6000"]
-        self.assertEqual(printed.getvalue().splitlines(), [*expected, "History of Ada:", thursday, tuesday, "Next page:", monday])
+        expected += [
+            "Orders since Tuesday:",
+            tuesday,
+            wednesday,
+            thursday,
+            "Open orders of Ada:",
+            tuesday,
+            thursday,
+            "Ada owes 6000",
+        ]
+        self.assertEqual(
+            printed.getvalue().splitlines(),
+            [*expected, "History of Ada:", thursday, tuesday, "Next page:", monday],
+        )
 
     def document(self, key: str) -> Any:
         read = self.shoal.get_document(key)
         return read and read.value
 
     def test_documents_come_back_as_they_were_written(self) -> None:
-        values: list[dict[str, Any]] = [{"id": 2**63 + 1, "a.b": None, "ü": {"list": [{"x": 1.5}], "empty": {}}}, {"ü": 1}, {}]
+        values: list[dict[str, Any]] = [
+            {"id": 2**63 + 1, "a.b": None, "ü": {"list": [{"x": 1.5}], "empty": {}}},
+            {"ü": 1},
+            {},
+        ]
         for key in (self.key, "docs/whole/key", "core/whole/key"):
             for value in values:
                 self.shoal.put_document(key, value)
@@ -178,14 +251,28 @@ class Blocking(unittest.TestCase):
             lossy.put_document(key, {"note": "x", "stats": "none yet", "kept": 1})
             for tag in ("a", "b"):
                 stats = {"edits": Operation.counter_add(1), "last": tag}
-                lossy.patch(key, {"note": None, "stats": stats, "tags": Operation.set_add(tag), "null": Operation.put(None)})
+                lossy.patch(
+                    key,
+                    {
+                        "note": None,
+                        "stats": stats,
+                        "tags": Operation.set_add(tag),
+                        "null": Operation.put(None),
+                    },
+                )
             lossy.patch(key, {"tags": [Operation.set_remove("a"), Operation.set_add("b")]})
             # `get` would raise `siblings` if a repetition had left any.
-            self.assertEqual(self.shoal.get(key).value, {"kept": 1, "stats": {"edits": 2, "last": "b"}, "tags": {"b"}, "null": None})
+            self.assertEqual(
+                self.shoal.get(key).value,
+                {"kept": 1, "stats": {"edits": 2, "last": "b"}, "tags": {"b"}, "null": None},
+            )
 
             lossy.put_document(key, {**self.document(key), "kept": 2})
             lossy.patch(key, {"stats": Operation.counter_add(1).at("edits")})
-            self.assertEqual(self.document(key), {"kept": 2, "stats": {"edits": 3, "last": "b"}, "tags": ["b"], "null": None})
+            self.assertEqual(
+                self.document(key),
+                {"kept": 2, "stats": {"edits": 3, "last": "b"}, "tags": ["b"], "null": None},
+            )
 
     def test_numbers_and_lists_of_a_document_take_operations_and_can_be_put_back(self) -> None:
         key = "docs/bases/key"
@@ -205,7 +292,10 @@ class Blocking(unittest.TestCase):
         [row] = self.shoal.find(self.collection, where={"city": "London"})
         self.assertCountEqual(row.conflicts["city"], ["London", "Turin"])
         self.shoal.patch(self.key, {"city": "Oslo"})
-        self.assertEqual([(row.value, row.conflicts) for row in self.shoal.find(self.collection)], [({"city": "Oslo"}, {})])
+        self.assertEqual(
+            [(row.value, row.conflicts) for row in self.shoal.find(self.collection)],
+            [({"city": "Oslo"}, {})],
+        )
 
     def test_a_patch_does_not_revive_a_deleted_document(self) -> None:
         key = "docs/deleted/key"
@@ -223,7 +313,9 @@ class Blocking(unittest.TestCase):
             self.shoal.patch(key, {"status": "paid"}, where={"status": "open"})
         self.shoal.put_document(key, {"status": "open", "cents": 5})
         read = self.shoal.get_document(key)
-        self.connect(transport=Lossy(lambda: next(losses))).patch(key, {"status": "paid"}, where={"status": "open"})
+        self.connect(transport=Lossy(lambda: next(losses))).patch(
+            key, {"status": "paid"}, where={"status": "open"}
+        )
         with self.failing("unmatched"):
             self.shoal.patch(key, {"status": "cancelled"}, where={"status": "open"})
         with self.failing("changed"):
@@ -235,10 +327,18 @@ class Blocking(unittest.TestCase):
         for key in keys:
             self.shoal.put(f"{self.collection}/{key}", 1)
         for reverse in (False, True):
-            page = self.shoal.scan_page(self.collection, from_=keys[1], to=keys[4], reverse=reverse, limit=2)
-            [last] = self.connect().scan(self.collection, from_=keys[1], to=keys[4], reverse=reverse, cursor=page.cursor)
-            self.assertEqual([entry.key for entry in [*page.rows, last]], sorted(keys[1:4], reverse=reverse))
-        self.assertEqual([entry.key for entry in self.shoal.scan(self.collection, limit=2)], keys[:2])
+            page = self.shoal.scan_page(
+                self.collection, from_=keys[1], to=keys[4], reverse=reverse, limit=2
+            )
+            [last] = self.connect().scan(
+                self.collection, from_=keys[1], to=keys[4], reverse=reverse, cursor=page.cursor
+            )
+            self.assertEqual(
+                [entry.key for entry in [*page.rows, last]], sorted(keys[1:4], reverse=reverse)
+            )
+        self.assertEqual(
+            [entry.key for entry in self.shoal.scan(self.collection, limit=2)], keys[:2]
+        )
 
     def test_a_consistent_key_refuses_writes_that_have_not_seen_its_value(self) -> None:
         key = "core/seen/key"
@@ -261,7 +361,9 @@ class Blocking(unittest.TestCase):
         losses = itertools.cycle([True, False])
         shoal = self.connect(transport=Lossy(lambda: next(losses)))
         shoal.create("core/lost/name", 1)
-        self.assertEqual([shoal.next("core/lost/ids", 2) for _ in range(2)], [range(1, 3), range(3, 5)])
+        self.assertEqual(
+            [shoal.next("core/lost/ids", 2) for _ in range(2)], [range(1, 3), range(3, 5)]
+        )
 
     def test_updates_and_locks_of_several_clients_exclude_each_other(self) -> None:
         def count(client: Client) -> None:
@@ -323,17 +425,30 @@ class Blocking(unittest.TestCase):
             signal.signal(signal.SIGINT, signal.default_int_handler)
             with shoal_client.Client({urls}, token={token!r}, timeout={TIMEOUT}, transport=Interrupting()).lock("core/exits/a", seconds=86400):
                 pass"""
-        self.assertIn("KeyboardInterrupt", subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False).stderr)
+        self.assertIn(
+            "KeyboardInterrupt",
+            subprocess.run(
+                [sys.executable, "-c", program], capture_output=True, text=True, check=False
+            ).stderr,
+        )
         self.assertTrue(self.shoal.get("core/exits/a").is_absent)
 
     def test_an_update_keeps_the_latest_expiry_unless_it_names_a_lifetime(self) -> None:
         for key in (self.key, "brief/updated/key"):
             for seconds in (3000, 6000, 4000):
                 self.shoal.apply(key, Operation.put(1), expires_in=seconds)
-            latest = max(value["expires_at"] for value in self.shoal.get(key).documents[0]["values"])
+            latest = max(
+                value["expires_at"] for value in self.shoal.get(key).documents[0]["values"]
+            )
             for merge in (sum, bytes):
                 self.shoal.update(key, merge)
-                self.assertEqual([value.get("expires_at") for value in self.shoal.get(key).documents[0]["values"]], [latest])
+                self.assertEqual(
+                    [
+                        value.get("expires_at")
+                        for value in self.shoal.get(key).documents[0]["values"]
+                    ],
+                    [latest],
+                )
             self.assertEqual(self.shoal.get(key).expires_at, latest / 1000)
             self.shoal.update(key, len, expires_in=9000)
             self.assertGreater(self.shoal.get(key).expires_at or 0, latest / 1000)
@@ -352,10 +467,15 @@ class Blocking(unittest.TestCase):
 
     def test_new_counters_and_sets_take_the_lifetime_of_their_patch(self) -> None:
         self.shoal.put_document(self.key, {"user": "ada"}, expires_in=6000)
-        self.shoal.patch(self.key, {"tags": Operation.set_add("a")}, after=self.shoal.get_document(self.key))
+        self.shoal.patch(
+            self.key, {"tags": Operation.set_add("a")}, after=self.shoal.get_document(self.key)
+        )
         self.shoal.patch(self.key, {"tries": Operation.counter_add(1)}, expires_in=3000)
         read: Any = self.shoal.get_document(self.key)
-        self.assertEqual((read.value, list(read.lifetime["fields"])), ({"user": "ada", "tags": ["a"], "tries": 1}, ["tries"]))
+        self.assertEqual(
+            (read.value, list(read.lifetime["fields"])),
+            ({"user": "ada", "tags": ["a"], "tries": 1}, ["tries"]),
+        )
 
     def test_a_document_keeps_the_lifetime_of_each_field_after_a_read(self) -> None:
         def read() -> Any:
@@ -365,13 +485,22 @@ class Blocking(unittest.TestCase):
             self.shoal.put_document(key, {"user": "ada"}, expires_in=6000)
             self.shoal.patch(key, {"login": {"code": "a"}}, expires_in=3000)
             first = read()
-            self.assertLess(first.lifetime["fields"]["login"]["fields"]["code"]["expires_at"], first.expires_at * 1000)
+            self.assertLess(
+                first.lifetime["fields"]["login"]["fields"]["code"]["expires_at"],
+                first.expires_at * 1000,
+            )
             self.shoal.put_document(key, {**first.value, "pages": 1}, after=first)
-            self.shoal.patch(key, {"login": {"code": Operation.put("b")}, "new": True}, after=read())
-            self.shoal.apply_many([(key, Operation.put("c").after(self.shoal.get(key)).at("login", "code"))])
+            self.shoal.patch(
+                key, {"login": {"code": Operation.put("b")}, "new": True}, after=read()
+            )
+            self.shoal.apply_many(
+                [(key, Operation.put("c").after(self.shoal.get(key)).at("login", "code"))]
+            )
             self.shoal.apply(key, Operation.put(1).after(self.shoal.get(key)).at("added"))
             self.assertEqual(self.shoal.get(key).expires_at, first.expires_at)
-            self.assertEqual((read().value["login"], read().lifetime), ({"code": "c"}, first.lifetime))
+            self.assertEqual(
+                (read().value["login"], read().lifetime), ({"code": "c"}, first.lifetime)
+            )
             self.shoal.put_document(key, first.value, after=read(), expires_in=9000)
             self.assertGreater(read().expires_at, first.expires_at)
 
@@ -431,23 +560,53 @@ class Blocking(unittest.TestCase):
             Operation.counter_add(-3).at("inner").at("counter"),
             Operation.flag(True).at("flag"),
             Operation.put({"x": 1}).at("register"),
-            *[operation.at("emptied") for operation in (Operation.set_add(1), Operation.set_clear())],
-            *[operation.at("reset") for operation in (Operation.counter_add(1), Operation.counter_reset())],
+            *[
+                operation.at("emptied")
+                for operation in (Operation.set_add(1), Operation.set_clear())
+            ],
+            *[
+                operation.at("reset")
+                for operation in (Operation.counter_add(1), Operation.counter_reset())
+            ],
         ]:
             self.shoal.apply(self.key, operation)
         read = self.shoal.get(self.key)
-        self.assertEqual(read.value, {"set": {"a", 7, b"\xff"}, "inner": {"counter": -3}, "flag": True, "register": {"x": 1}})
-        self.assertEqual((read.at("inner", "counter").type, read.at("none", "none").is_absent), ("counter", True))
+        self.assertEqual(
+            read.value,
+            {
+                "set": {"a", 7, b"\xff"},
+                "inner": {"counter": -3},
+                "flag": True,
+                "register": {"x": 1},
+            },
+        )
+        self.assertEqual(
+            (read.at("inner", "counter").type, read.at("none", "none").is_absent), ("counter", True)
+        )
 
     def test_a_scan_returns_keys_of_any_bytes_in_order_over_several_pages(self) -> None:
-        keys: list[str | bytes] = ["%2F", ".", "..", *[f"{number:04}" for number in range(1100)], "a/b?c#d e", b"\xff"]
+        keys: list[str | bytes] = [
+            "%2F",
+            ".",
+            "..",
+            *[f"{number:04}" for number in range(1100)],
+            "a/b?c#d e",
+            b"\xff",
+        ]
         writes = [(Address(*self.collection.split("/"), key), Operation.flag(True)) for key in keys]
         self.shoal.apply(*writes[2])
         while writes:
             batch, writes = writes[:200], writes[200:]
-            writes += [write for write, result in zip(batch, self.shoal.apply_many(batch)) if not isinstance(result, Written)]
+            writes += [
+                write
+                for write, result in zip(batch, self.shoal.apply_many(batch))
+                if not isinstance(result, Written)
+            ]
         self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], keys)
-        self.assertEqual([entry.key for entry in self.shoal.scan(self.collection, prefix=".", reverse=True)], ["..", "."])
+        self.assertEqual(
+            [entry.key for entry in self.shoal.scan(self.collection, prefix=".", reverse=True)],
+            ["..", "."],
+        )
 
     def test_a_number_of_any_length_does_not_end_a_scan(self) -> None:
         digits = "9" * 5000
@@ -458,7 +617,10 @@ class Blocking(unittest.TestCase):
         self.shoal.put(self.key, 1)
         [refused] = self.shoal.apply_many([(self.key, Operation.counter_add(1))])
         results = [refused, *self.shoal.get_many([self.key, f"{self.key}2", "nowhere/a/b"])]
-        shown = [result.value if isinstance(result, Entry) else getattr(result, "code") for result in results]
+        shown = [
+            result.value if isinstance(result, Entry) else getattr(result, "code")
+            for result in results
+        ]
         self.assertEqual(shown, ["wrong_type", 1, None, "unknown_keyspace"])
 
     def test_threads_count_exactly_while_responses_are_lost(self) -> None:
@@ -470,7 +632,11 @@ class Blocking(unittest.TestCase):
 
     def test_threads_of_one_client_update_a_key_one_after_the_other(self) -> None:
         with ThreadPoolExecutor(8) as threads:
-            list(threads.map(lambda _: self.shoal.update(self.key, lambda values: sum(values) + 1), range(24)))
+            list(
+                threads.map(
+                    lambda _: self.shoal.update(self.key, lambda values: sum(values) + 1), range(24)
+                )
+            )
         self.assertEqual(self.shoal.get(self.key).siblings, [24])
 
     def test_the_writes_of_child_processes_all_count(self) -> None:
@@ -496,7 +662,9 @@ class Blocking(unittest.TestCase):
             child.join()
         self.assertEqual(self.shoal.get(self.key).value, 4)
 
-    def test_a_child_process_that_leaves_the_block_does_not_release_the_lock_of_its_parent(self) -> None:
+    def test_a_child_process_that_leaves_the_block_does_not_release_the_lock_of_its_parent(
+        self,
+    ) -> None:
         with ExitStack() as block:
             block.enter_context(self.shoal.lock("core/forks/lock", seconds=TIMEOUT))
             child = multiprocessing.get_context("fork").Process(target=block.close)
@@ -523,7 +691,9 @@ class Blocking(unittest.TestCase):
 
     def test_a_batch_whose_response_is_lost_is_not_sent_again(self) -> None:
         with self.failing("unknown"):
-            self.connect(transport=Lossy(lambda: True)).apply_many([(self.key, Operation.counter_add(1))])
+            self.connect(transport=Lossy(lambda: True)).apply_many(
+                [(self.key, Operation.counter_add(1))]
+            )
         self.assertEqual(self.shoal.get(self.key).value, 1)
 
     def test_errors_have_codes_and_a_refusal_uses_up_no_number(self) -> None:
@@ -547,8 +717,14 @@ class Blocking(unittest.TestCase):
             ("config", lambda: Client("http://n1:99999")),
             ("config", lambda: Client(urls, ca="/nowhere")),
             ("bad_request", lambda: self.shoal.put(self.key, 1, expires_at=60)),
-            ("bad_request", lambda: self.shoal.put(self.key, 1, expires_at=time.time(), expires_in=1)),
-            ("untrusted", lambda: Client(urls[0].replace("http", "https"), timeout=TIMEOUT).get(self.key)),
+            (
+                "bad_request",
+                lambda: self.shoal.put(self.key, 1, expires_at=time.time(), expires_in=1),
+            ),
+            (
+                "untrusted",
+                lambda: Client(urls[0].replace("http", "https"), timeout=TIMEOUT).get(self.key),
+            ),
             ("unauthenticated", lambda: self.connect(token="wrong").get(self.key)),
             ("unknown_keyspace", lambda: next(self.shoal.watch("nowhere/a"))),
         ]:
@@ -562,7 +738,9 @@ class Blocking(unittest.TestCase):
         self.shoal.create_keyspace("cache", conflict="lww", layout="key", ttl_max=3600)
         for value in (1, b"2", 3):
             self.shoal.put("cache/key", value, expires_in=3000)
-            self.assertEqual([(entry.key, entry.value) for entry in self.shoal.scan("cache")], [("key", value)])
+            self.assertEqual(
+                [(entry.key, entry.value) for entry in self.shoal.scan("cache")], [("key", value)]
+            )
         layouts = {one.name: one.settings["layout"] for one in self.shoal.keyspaces()}
         self.assertEqual((layouts["app"], layouts["cache"]), ("collection", "key"))
         self.shoal.drop_keyspace("cache")
@@ -572,35 +750,59 @@ class Blocking(unittest.TestCase):
         for key in ("a/1", "a2", "b"):
             self.shoal.put(Address("app", self._testMethodName, key), 1)
         sizes = self.shoal.collections("app", prefix=self._testMethodName)
-        self.assertEqual([(size.name, size.keys_count) for size in sizes], [(self._testMethodName, 3)])
-        self.assertEqual([self.shoal.clear(self.collection, prefix="a", dry_run=dry_run) for dry_run in (True, False)], [2, 2])
+        self.assertEqual(
+            [(size.name, size.keys_count) for size in sizes], [(self._testMethodName, 3)]
+        )
+        self.assertEqual(
+            [
+                self.shoal.clear(self.collection, prefix="a", dry_run=dry_run)
+                for dry_run in (True, False)
+            ],
+            [2, 2],
+        )
         self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], ["b"])
 
     def test_a_rate_quota_is_retried_and_a_storage_quota_is_not(self) -> None:
-        refusals: list[dict[str, object]] = [{"quota": "stored_bytes", "scope": "app", "limit": 5}, {"quota": "rate", "retry_after_ms": 1}]
+        refusals: list[dict[str, object]] = [
+            {"quota": "stored_bytes", "scope": "app", "limit": 5},
+            {"quota": "rate", "retry_after_ms": 1},
+        ]
 
         def respond(_: httpx.Request) -> httpx.Response:
             problem = {"code": "quota_exceeded", "detail": "", **refusals.pop()}
-            return httpx.Response(429, json=problem, headers={"Content-Type": "application/problem+json"})
+            return httpx.Response(
+                429, json=problem, headers={"Content-Type": "application/problem+json"}
+            )
 
         with self.assertRaises(ShoalError) as raised:
             self.connect(transport=httpx.MockTransport(respond)).put(self.key, 1)
-        self.assertEqual([raised.exception.problem[name] for name in ("quota", "scope", "limit")], ["stored_bytes", "app", 5])
+        self.assertEqual(
+            [raised.exception.problem[name] for name in ("quota", "scope", "limit")],
+            ["stored_bytes", "app", 5],
+        )
 
     def test_clear_repeats_the_deletes_that_must_wait(self) -> None:
         refusals = [[{"code": "quota_exceeded", "detail": "wait", "retry_after_ms": 1}]]
         real = httpx.HTTPTransport()
 
         def respond(request: httpx.Request) -> httpx.Response:
-            return httpx.Response(200, json=refusals.pop()) if refusals and "batch" in request.url.path else real.handle_request(request)
+            return (
+                httpx.Response(200, json=refusals.pop())
+                if refusals and "batch" in request.url.path
+                else real.handle_request(request)
+            )
 
         self.shoal.put(self.key, 1)
         with real:
-            self.assertEqual(self.connect(transport=httpx.MockTransport(respond)).clear(self.collection), 1)
+            self.assertEqual(
+                self.connect(transport=httpx.MockTransport(respond)).clear(self.collection), 1
+            )
         self.assertTrue(self.shoal.get(self.key).is_absent and not refusals)
 
     def test_a_node_with_an_untrusted_certificate_is_passed_over(self) -> None:
-        with Client([urls[0].replace("http", "https"), urls[1]], token=token, timeout=TIMEOUT) as shoal:
+        with Client(
+            [urls[0].replace("http", "https"), urls[1]], token=token, timeout=TIMEOUT
+        ) as shoal:
             shoal._cluster.node = 0
             self.assertTrue(shoal.get(self.key).is_absent)
             shoal._cluster.node = 0
@@ -622,7 +824,9 @@ class Blocking(unittest.TestCase):
         servers.end(node, signal.SIGKILL)
         self.addCleanup(start_again, node)
         self.shoal.delete("watched/c7/key")
-        self.assertEqual(next(change.entry.collection for change in changes if change.kind != "changed"), "c7")
+        self.assertEqual(
+            next(change.entry.collection for change in changes if change.kind != "changed"), "c7"
+        )
 
     def test_writes_and_a_watch_go_on_when_their_node_is_killed(self) -> None:
         changes = self.shoal.watch(self.collection)
@@ -632,9 +836,13 @@ class Blocking(unittest.TestCase):
         self.addCleanup(start_again, node)
 
         self.shoal.put(self.key, "a\u2028b")
-        self.assertEqual(next(change.entry.value for change in changes if change.kind == "changed"), "a\u2028b")
+        self.assertEqual(
+            next(change.entry.value for change in changes if change.kind == "changed"), "a\u2028b"
+        )
         self.shoal.delete(self.key)
-        self.assertEqual(next(change.entry.key for change in changes if change.kind == "deleted"), "key")
+        self.assertEqual(
+            next(change.entry.key for change in changes if change.kind == "deleted"), "key"
+        )
 
 
 class WithLoop(unittest.IsolatedAsyncioTestCase):
@@ -687,7 +895,9 @@ class Awaiting(WithLoop):
                 async with shoal.lock(f"core/cancelled/{point}-{cancels_all}", seconds=86400):
                     await pass_point()
 
-            async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Cancelling()) as shoal:
+            async with AsyncClient(
+                urls, token=token, timeout=TIMEOUT, transport=Cancelling()
+            ) as shoal:
                 before, holder = asyncio.all_tasks(), asyncio.create_task(hold())
                 await asyncio.wait([holder])
                 self.assertTrue(holder.cancelled())
@@ -698,14 +908,21 @@ class Awaiting(WithLoop):
             self.assertEqual([entry.key async for entry in shoal.scan("core/cancelled")], [])
 
     async def test_a_call_is_served_beside_a_hundred_watches(self) -> None:
-        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal, AsyncExitStack() as watches:
+        async with (
+            AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal,
+            AsyncExitStack() as watches,
+        ):
             for number in range(101):
-                await anext(await watches.enter_async_context(aclosing(shoal.watch(f"app/room{number}"))))
+                await anext(
+                    await watches.enter_async_context(aclosing(shoal.watch(f"app/room{number}")))
+                )
             self.assertTrue((await shoal.get("app/room0/key")).is_absent)
 
     async def test_tasks_count_in_one_session_and_a_watch_sees_the_sum(self) -> None:
         async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
-            await asyncio.gather(*[shoal.apply(f"app/tasks/{n % 2}", Operation.counter_add(1)) for n in range(40)])
+            await asyncio.gather(
+                *[shoal.apply(f"app/tasks/{n % 2}", Operation.counter_add(1)) for n in range(40)]
+            )
             self.assertEqual([entry.value async for entry in shoal.scan("app/tasks")], [20, 20])
             assert shoal._cluster.session
             self.assertEqual(list(shoal._cluster.session.numbers.values()), [20, 20])
@@ -724,7 +941,9 @@ class Awaiting(WithLoop):
 
         async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Noting()) as shoal:
             await asyncio.gather(*[shoal.put(f"app/many/{n}", n) for n in range(200)])
-        self.assertEqual([path for path in paths if "/data/" not in path], ["/v1/keyspaces/app", "/v1/sessions"])
+        self.assertEqual(
+            [path for path in paths if "/data/" not in path], ["/v1/keyspaces/app", "/v1/sessions"]
+        )
 
     async def test_a_cancelled_write_does_not_swallow_the_next_one(self) -> None:
         class Cancelling(httpx.AsyncHTTPTransport):
@@ -739,7 +958,9 @@ class Awaiting(WithLoop):
             first = asyncio.create_task(shoal.apply("app/cancelled/key", Operation.counter_add(1)))
             await asyncio.wait([first])
             await shoal.apply("app/cancelled/key", Operation.counter_add(1))
-            self.assertEqual((first.cancelled(), (await shoal.get("app/cancelled/key")).value), (True, 2))
+            self.assertEqual(
+                (first.cancelled(), (await shoal.get("app/cancelled/key")).value), (True, 2)
+            )
 
 
 class EveryMethod(WithLoop):
@@ -761,7 +982,9 @@ class EveryMethod(WithLoop):
         "delete_user": ["user"],
     }
 
-    async def failures(self, shoal: Client | AsyncClient, name: str, settings: dict[str, Any]) -> dict[str, str]:
+    async def failures(
+        self, shoal: Client | AsyncClient, name: str, settings: dict[str, Any]
+    ) -> dict[str, str]:
         """Calls all methods on a new keyspace. Returns the codes of those that fail."""
         scope = name if settings.get("layout") == "key" else f"{name}/c"
         key = f"{scope}/key"
@@ -779,7 +1002,9 @@ class EveryMethod(WithLoop):
             "transaction": [lambda tx: tx.add(key, 1)],
             "lock": [f"{scope}/lock"],
             "apply": [f"{scope}/counter", Operation.counter_add(1)],
-            "apply_many": [[(f"{scope}/many", Operation.put(1)), (f"{scope}/none", Operation.delete())]],
+            "apply_many": [
+                [(f"{scope}/many", Operation.put(1)), (f"{scope}/none", Operation.delete())]
+            ],
             "repeat": [PendingWrite("POST", f"data/{key}", {}, {"Shoal-Session": "none"}, b"{}")],
             "get": [key],
             "get_many": [[key, f"{scope}/none"]],
@@ -805,18 +1030,31 @@ class EveryMethod(WithLoop):
             "drop_keyspace": [name],
             "close": [],
         }
-        self.assertEqual({*arguments, *self.ACCESS}, {method for method in dir(shoal) if not method.startswith("_")})
+        self.assertEqual(
+            {*arguments, *self.ACCESS},
+            {method for method in dir(shoal) if not method.startswith("_")},
+        )
 
         failures = {}
         for method, given in arguments.items():
             try:
-                result = await self.finish(getattr(shoal, method)(*given, **(settings if method == "create_keyspace" else {})))
+                result = await self.finish(
+                    getattr(shoal, method)(
+                        *given, **(settings if method == "create_keyspace" else {})
+                    )
+                )
                 for one in result if isinstance(result, list) else [result]:
                     if isinstance(one, ShoalError):
                         raise one
                     if isinstance(one, Written):
-                        self.assertEqual((one.acks >= 2, one.version is None), (True, "conflict" in settings), method)
-                self.assertTrue(not result.is_absent if method == "get" else result not in ([], 0), method)
+                        self.assertEqual(
+                            (one.acks >= 2, one.version is None),
+                            (True, "conflict" in settings),
+                            method,
+                        )
+                self.assertTrue(
+                    not result.is_absent if method == "get" else result not in ([], 0), method
+                )
             except ShoalError as error:
                 failures[method] = error.code
 
@@ -841,7 +1079,11 @@ class EveryMethod(WithLoop):
 
     def refusals(self, settings: dict[str, Any]) -> dict[str, str]:
         """Returns the codes of the calls that must fail in a kind of keyspace."""
-        codes = {"replace": "changed"} if "consistent" in settings else dict.fromkeys(self.CONDITIONAL, "bad_request")
+        codes = (
+            {"replace": "changed"}
+            if "consistent" in settings
+            else dict.fromkeys(self.CONDITIONAL, "bad_request")
+        )
         if "consistent" in settings or "ttl_max" in settings:
             codes["apply"] = "bad_request"
         if "ttl_max" in settings:
@@ -858,23 +1100,36 @@ class EveryMethod(WithLoop):
             {"consistent": True},
         ]
         clients: list[Any] = [Client, AsyncClient]
-        for number, (client, kind, layout) in enumerate(itertools.product(clients, kinds, ["collection", "key"])):
+        for number, (client, kind, layout) in enumerate(
+            itertools.product(clients, kinds, ["collection", "key"])
+        ):
             settings = {**kind, "layout": layout}
             with self.subTest(client=client, **settings):
-                failures = await self.failures(client(urls, token=token, timeout=TIMEOUT), f"kind{number}", settings)
+                failures = await self.failures(
+                    client(urls, token=token, timeout=TIMEOUT), f"kind{number}", settings
+                )
                 self.assertEqual(failures, self.refusals(settings))
 
     async def test_none_for_groups_and_users_succeeds_at_another_program(self) -> None:
         def respond(request: httpx.Request) -> httpx.Response:
             if request.url.host == "proxy":
                 return httpx.Response(200, json={"name": "proxy"})
-            return httpx.Response(403, headers={"Content-Type": "application/problem+json"}, json={"code": "forbidden", "detail": ""})
+            return httpx.Response(
+                403,
+                headers={"Content-Type": "application/problem+json"},
+                json={"code": "forbidden", "detail": ""},
+            )
 
         clients: list[Any] = [Client, AsyncClient]
         for client, (method, given) in itertools.product(clients, self.ACCESS.items()):
-            shoal = client("http://proxy,http://node", timeout=TIMEOUT, transport=httpx.MockTransport(respond))
+            shoal = client(
+                "http://proxy,http://node", timeout=TIMEOUT, transport=httpx.MockTransport(respond)
+            )
             shoal._cluster.node, shoal._cluster.regions.are_named = 0, False
-            with self.subTest(method, client=client), self.assertRaisesRegex(ShoalError, "forbidden|unknown"):
+            with (
+                self.subTest(method, client=client),
+                self.assertRaisesRegex(ShoalError, "forbidden|unknown"),
+            ):
                 await self.finish(getattr(shoal, method)(*given))
 
     async def test_none_takes_the_response_of_another_program_for_that_of_a_node(self) -> None:
@@ -882,8 +1137,14 @@ class EveryMethod(WithLoop):
             (502, "text/html", b"<h1>Bad Gateway</h1>"),
             (200, "text/html", b"<form>"),
             (204, "text/plain", b""),
-            *[(200, "application/json", body) for body in (b"\xff", b"{}", b"null", b'{"name": "proxy"}', b"[{}, {}]")],
-            *[(403, "application/problem+json", body) for body in (b"<", b'{"title": "Forbidden"}', b'{"code": [], "detail": ""}')],
+            *[
+                (200, "application/json", body)
+                for body in (b"\xff", b"{}", b"null", b'{"name": "proxy"}', b"[{}, {}]")
+            ],
+            *[
+                (403, "application/problem+json", body)
+                for body in (b"<", b'{"title": "Forbidden"}', b'{"code": [], "detail": ""}')
+            ],
         ]
         counts: dict[object, Iterator[int]] = {}
         unrepeated = itertools.count(3)
@@ -895,19 +1156,42 @@ class EveryMethod(WithLoop):
             if request.url.path == "/healthz" or "Accept" in request.headers:
                 return real.handle_request(request)
             is_batch_write = "batch" in request.url.path and b'"get"' not in request.content
-            if is_batch_write or request.method == "DELETE" or request.method == "PUT" and b"consistent" in request.content:
+            if (
+                is_batch_write
+                or request.method == "DELETE"
+                or request.method == "PUT"
+                and b"consistent" in request.content
+            ):
                 real.handle_request(request).read()
                 number = next(unrepeated) % len(foreign)
-            elif (number := next(counts.setdefault((request.url.path, request.content), itertools.count()))) >= len(foreign):
+            elif (
+                number := next(
+                    counts.setdefault((request.url.path, request.content), itertools.count())
+                )
+            ) >= len(foreign):
                 return real.handle_request(request)
             status, content_type, body = foreign[number]
             return httpx.Response(status, headers={"Content-Type": content_type}, content=body)
 
-        unknown = dict.fromkeys(["create_keyspace", "apply_many", "drop_index", "clear", "drop_keyspace"], "unknown")
+        unknown = dict.fromkeys(
+            ["create_keyspace", "apply_many", "drop_index", "clear", "drop_keyspace"], "unknown"
+        )
         for setting, value in (("conflict", "siblings"), ("consistent", True)):
             # With so many URLs the client does not pause.
-            shoal = Client([urls[0]] * 20, token=token, timeout=TIMEOUT, transport=httpx.MockTransport(respond))
+            shoal = Client(
+                [urls[0]] * 20, token=token, timeout=TIMEOUT, transport=httpx.MockTransport(respond)
+            )
             failures = await self.failures(shoal, f"foreign-{setting}", {setting: value})
             # A refusal says nothing about the earlier attempts, unless it is that of a condition.
-            refused = {method: code.replace("bad_request", "unknown") for method, code in self.refusals({setting: value}).items()}
-            self.assertEqual(failures, {**refused, **unknown, **dict.fromkeys(refused.keys() & {"lock", "snapshot"}, "bad_request")})
+            refused = {
+                method: code.replace("bad_request", "unknown")
+                for method, code in self.refusals({setting: value}).items()
+            }
+            self.assertEqual(
+                failures,
+                {
+                    **refused,
+                    **unknown,
+                    **dict.fromkeys(refused.keys() & {"lock", "snapshot"}, "bad_request"),
+                },
+            )

@@ -23,7 +23,9 @@ class Routes(unittest.TestCase):
 
             def do_GET(self) -> None:
                 received.append((self.path, self.connection))
-                self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n[]")
+                self.wfile.write(
+                    b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n[]"
+                )
 
         server = ThreadingHTTPServer(("127.0.0.1", 0), Node)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -32,7 +34,10 @@ class Routes(unittest.TestCase):
         self.port = server.server_port
 
     def test_a_request_that_gets_its_connection_too_late_gives_it_back(self) -> None:
-        call, release = Cluster("http://a", None, 1).request(Request("GET", "keyspaces"), 0, list), mock.Mock()
+        call, release = (
+            Cluster("http://a", None, 1).request(Request("GET", "keyspaces"), 0, list),
+            mock.Mock(),
+        )
         next(call)
         self.assertRaisesRegex(ShoalError, "timeout", call.send, release)
         release.assert_called_once()
@@ -45,11 +50,24 @@ class Routes(unittest.TestCase):
                     self.assertEqual(blocking.keyspaces(), await awaiting.keyspaces())
 
         # The client does not know that 127.1 is another name of this machine.
-        cases = [("127.0.0.1", None, True), ("localhost", None, True), ("127.1", "secret", True), ("127.1", None, False)]
-        for (host, token, is_direct), others in itertools.product(cases, [[], ["https://elsewhere"]]):
-            with mock.patch.dict(os.environ, {"http_proxy": f"http://127.0.0.1:{self.port}"}, clear=True):
+        cases = [
+            ("127.0.0.1", None, True),
+            ("localhost", None, True),
+            ("127.1", "secret", True),
+            ("127.1", None, False),
+        ]
+        for (host, token, is_direct), others in itertools.product(
+            cases, [[], ["https://elsewhere"]]
+        ):
+            with mock.patch.dict(
+                os.environ, {"http_proxy": f"http://127.0.0.1:{self.port}"}, clear=True
+            ):
                 asyncio.run(request([f"http://{host}:{self.port}", *others], token))
-            self.assertEqual([path.startswith("/") for path, _ in self.received[-2:]], [is_direct] * 2, (host, token, others))
+            self.assertEqual(
+                [path.startswith("/") for path, _ in self.received[-2:]],
+                [is_direct] * 2,
+                (host, token, others),
+            )
 
     def test_a_request_that_is_sent_again_gets_a_new_connection(self) -> None:
         first = Request("GET", "keyspaces")

@@ -47,9 +47,14 @@ class FilesTest(unittest.TestCase):
 
     def test_files_of_all_sizes_are_read_as_written_and_leave_no_key(self) -> None:
         files = self.shoal.files("files/sizes")
-        for data in map(os.urandom, [0, CHUNK, CHUNK + 1, *[10**8] * (os.environ.get("TEST_TIER") == "release")]):
+        for data in map(
+            os.urandom, [0, CHUNK, CHUNK + 1, *[10**8] * (os.environ.get("TEST_TIER") == "release")]
+        ):
             info = files.put(io.BytesIO(data), prefix="a/b:")
-            self.assertEqual((files.get(info.id) == data, [*files.list(prefix="a/")], info.size), (True, [info], len(data)))
+            self.assertEqual(
+                (files.get(info.id) == data, [*files.list(prefix="a/")], info.size),
+                (True, [info], len(data)),
+            )
             files.delete(info.id)
             self.assertRaisesRegex(ShoalError, "not_found", files.get, info.id)
         self.assertRaises(BrokenPipeError, files.put, Pipe(bytes(CHUNK + 1)))
@@ -58,25 +63,49 @@ class FilesTest(unittest.TestCase):
 
     def test_an_expiring_keyspace_is_refused(self) -> None:
         self.shoal.create_keyspace("brief", conflict="lww", ttl=60)
-        self.assertRaisesRegex(ShoalError, "cannot hold files", self.shoal.files("brief/a").put, b"")
+        self.assertRaisesRegex(
+            ShoalError, "cannot hold files", self.shoal.files("brief/a").put, b""
+        )
 
     def test_javascript_and_asyncio_read_what_the_other_wrote(self) -> None:
         async def run() -> None:
             async with AsyncClient(self.urls, token=self.token, timeout=TIMEOUT) as shoal:
                 files, data = shoal.files("files/shared"), os.urandom(CHUNK + 7)
-                command = ["node", "--input-type=module", "-e", COPY, self.urls[0], self.token, (await files.put(data, name="é")).id]
-                id = subprocess.check_output(command, cwd=ROOT / "client-wasm/npm/src", text=True).strip()
-                self.assertEqual([chunk async for chunk in files.stream(id)], [data[:CHUNK], data[CHUNK:]])
-                self.assertEqual(await files.info(id), FileInfo(id, "é", "application/octet-stream", len(data)))
+                command = [
+                    "node",
+                    "--input-type=module",
+                    "-e",
+                    COPY,
+                    self.urls[0],
+                    self.token,
+                    (await files.put(data, name="é")).id,
+                ]
+                id = subprocess.check_output(
+                    command, cwd=ROOT / "client-wasm/npm/src", text=True
+                ).strip()
+                self.assertEqual(
+                    [chunk async for chunk in files.stream(id)], [data[:CHUNK], data[CHUNK:]]
+                )
+                self.assertEqual(
+                    await files.info(id), FileInfo(id, "é", "application/octet-stream", len(data))
+                )
 
         asyncio.run(run())
 
     def test_a_sweep_spares_files_and_a_reader_notices_a_wrong_chunk(self) -> None:
-        case, files = json.loads(pathlib.Path(__file__).with_name("files.json").read_text()), self.shoal.files("files/swept")
-        kept = {**case["rows"], f"{'f' * 32}~{int(time.time() - 6 * 86400) * 1000:012x}00000000~0000": "x"}
+        case, files = (
+            json.loads(pathlib.Path(__file__).with_name("files.json").read_text()),
+            self.shoal.files("files/swept"),
+        )
+        kept = {
+            **case["rows"],
+            f"{'f' * 32}~{int(time.time() - 6 * 86400) * 1000:012x}00000000~0000": "x",
+        }
         swept = case["swept"] + [f"{0:032}~{0:020}~{index:04x}" for index in range(20)]
         for key, value in {**kept, **dict.fromkeys(swept, "x")}.items():
-            self.shoal.put(f"files/swept/{key}", value.encode() if isinstance(value, str) else value)
+            self.shoal.put(
+                f"files/swept/{key}", value.encode() if isinstance(value, str) else value
+            )
         self.assertEqual((files.sweep(), self.keys("files/swept")), (len(swept), sorted(kept)))
         self.assertEqual([vars(info) for info in files.list()], case["files"])
 
@@ -84,5 +113,7 @@ class FilesTest(unittest.TestCase):
         self.shoal.put(f"files/swept/{chunk}", b"abd")
         self.assertRaisesRegex(ShoalError, "incomplete", files.get, id)
         self.assertRaisesRegex(ShoalError, "wrong_type", files.get, unknown + "0" * 64)
-        self.shoal.put(f"files/swept/{stem}", {**kept[stem], "sha256": [sha256(b"abd").hexdigest()]})
+        self.shoal.put(
+            f"files/swept/{stem}", {**kept[stem], "sha256": [sha256(b"abd").hexdigest()]}
+        )
         self.assertRaisesRegex(ShoalError, "wrong_type", files.get, id)

@@ -10,7 +10,16 @@ from shoal_client._data import decode_json, encode_json
 
 class Encoding(unittest.TestCase):
     def test_what_is_not_json_is_refused_at_any_depth(self) -> None:
-        for wrong in ({1: "a", "1": "b"}, {None: 1}, {True: 1}, float("nan"), float("inf"), {1}, b"", datetime.date.min):
+        for wrong in (
+            {1: "a", "1": "b"},
+            {None: 1},
+            {True: 1},
+            float("nan"),
+            float("inf"),
+            {1},
+            b"",
+            datetime.date.min,
+        ):
             for value in (wrong, {"a": [({"b": wrong},)]}):
                 with self.assertRaises(ShoalError) as raised:
                     encode_json(value)

@@ -14,7 +14,9 @@ from shoal_client import Lease
 from shoal_client._calls import Await, Call, Cluster, Lock, Sleep, Start
 
 
-def time_of_loss(seconds: float, timeout: float, delay: Callable[[httpx.Request], float]) -> float | None:
+def time_of_loss(
+    seconds: float, timeout: float, delay: Callable[[httpx.Request], float]
+) -> float | None:
     """Holds a lock for five leases. Once it is acquired, each response takes `delay` seconds, and other calls hold all they can."""
     now, order = 0.0, itertools.count()
     losses: list[float] = []
@@ -43,8 +45,14 @@ def time_of_loss(seconds: float, timeout: float, delay: Callable[[httpx.Request]
                 resume(call, step.seconds)
             elif isinstance(step, Lock):
                 resume(call, math.inf if lease.fence else 0, lambda: None)
-            elif (after := delay(step.request) if lease.fence else 0) < (limit := step.request.extensions["timeout"]["read"]):
-                resume(call, after, httpx.Response(200, json={"version": 1, "fence": 1}, request=step.request))
+            elif (after := delay(step.request) if lease.fence else 0) < (
+                limit := step.request.extensions["timeout"]["read"]
+            ):
+                resume(
+                    call,
+                    after,
+                    httpx.Response(200, json={"version": 1, "fence": 1}, request=step.request),
+                )
             else:
                 resume(call, limit, httpx.ReadTimeout("silence", request=step.request))
         assert lease.is_held != bool(losses)
@@ -52,9 +60,15 @@ def time_of_loss(seconds: float, timeout: float, delay: Callable[[httpx.Request]
 
 
 class Timing(unittest.TestCase):
-    def test_a_lease_outlasts_a_hanging_node_and_dropped_connections_whatever_the_timeout(self) -> None:
+    def test_a_lease_outlasts_a_hanging_node_and_dropped_connections_whatever_the_timeout(
+        self,
+    ) -> None:
         def delay(request: httpx.Request) -> float:
-            return 0.01 if request.url.host != hanging and request.headers.get("Connection") == "close" else math.inf
+            return (
+                0.01
+                if request.url.host != hanging and request.headers.get("Connection") == "close"
+                else math.inf
+            )
 
         for seconds, timeout, hanging in itertools.product([1, 10, 600], [1, 10, 300], "abc"):
             self.assertIsNone(time_of_loss(seconds, timeout, delay), (seconds, timeout, hanging))

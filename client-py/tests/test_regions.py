@@ -30,7 +30,10 @@ class Regions(unittest.TestCase):
                 return None
             return client._run(step.call) if isinstance(step, Start) else usual(step, held)
 
-        for patch in mock.patch("time.monotonic", lambda: self.now), mock.patch.object(client, "_perform", perform):
+        for patch in (
+            mock.patch("time.monotonic", lambda: self.now),
+            mock.patch.object(client, "_perform", perform),
+        ):
             patch.start()
             self.addCleanup(patch.stop)
         return client
@@ -49,26 +52,59 @@ class Regions(unittest.TestCase):
             self.sent.append(request)
             written = {"acks": 2, "fallbacks": 0, "weak": False, "context": region}
             one = {"code": "unavailable", "detail": ""} if region in self.unavailable else written
-            results = [{"code": self.refusals.pop(), "detail": ""} if self.refusals else one for _ in json.loads(request.content)]
+            results = [
+                {"code": self.refusals.pop(), "detail": ""} if self.refusals else one
+                for _ in json.loads(request.content)
+            ]
             return httpx.Response(200, json=results, headers=headers)
         if request.url.path == "/v1/data/ap/":
-            problem = {"code": "wrong_region", "detail": "", "regions": ["ap"], "addresses": ["ap1:7400"]}
-            return httpx.Response(421, json=problem, headers={**headers, "Content-Type": "application/problem+json"})
+            problem = {
+                "code": "wrong_region",
+                "detail": "",
+                "regions": ["ap"],
+                "addresses": ["ap1:7400"],
+            }
+            return httpx.Response(
+                421, json=problem, headers={**headers, "Content-Type": "application/problem+json"}
+            )
         if request.url.path.endswith("/collections"):
             self.sent.append(request)
             return httpx.Response(200, json={"collections": [], "complete": True}, headers=headers)
         if not request.url.path.startswith(("/v1/data", "/v1/query")):
-            settings = {"n": 3, "r": 2, "w": 2, "conflict": "siblings", "layout": "key", "quorum": "strict", "ttl": None, **self.settings}
+            settings = {
+                "n": 3,
+                "r": 2,
+                "w": 2,
+                "conflict": "siblings",
+                "layout": "key",
+                "quorum": "strict",
+                "ttl": None,
+                **self.settings,
+            }
             # A keyspace with the name of a region is confined to it.
             if (name := request.url.path.split("/")[-1]) in ("us", "eu", "ap"):
                 settings |= {"area": name, "regions": [name], "confined": True}
-            return httpx.Response(200, json={"name": "app", "id": "1", "session": "s", **settings}, headers=headers)
+            return httpx.Response(
+                200, json={"name": "app", "id": "1", "session": "s", **settings}, headers=headers
+            )
         self.sent.append(request)
         if self.unavailable and request.url.params.get("level") == "each":
-            return httpx.Response(503, json={"code": "unavailable", "detail": ""}, headers={"Content-Type": "application/problem+json"})
-        record = {"key": "k", "type": "register", "values": [{"json": region}], "rows": [], "complete": True}
+            return httpx.Response(
+                503,
+                json={"code": "unavailable", "detail": ""},
+                headers={"Content-Type": "application/problem+json"},
+            )
+        record = {
+            "key": "k",
+            "type": "register",
+            "values": [{"json": region}],
+            "rows": [],
+            "complete": True,
+        }
         headers["Shoal-Context"] = request.method
-        return httpx.Response(200, json={**record, "acks": 2, "fallbacks": 0, "weak": False}, headers=headers)
+        return httpx.Response(
+            200, json={**record, "acks": 2, "fallbacks": 0, "weak": False}, headers=headers
+        )
 
     def test_the_first_read_comes_from_the_nearest_or_the_named_region(self) -> None:
         self.assertEqual(self.connect().get("app/k").value, "eu")
@@ -78,14 +114,25 @@ class Regions(unittest.TestCase):
         client = self.connect()
         client.put("app/k", 1)
         both = {"eu1", "eu2"}
-        for self.down, region in ({"eu1"}, "eu"), (both, "us"), (both, "us"), ({"eu1"}, "us"), ({"eu1"}, "eu"):
+        for self.down, region in (
+            ({"eu1"}, "eu"),
+            (both, "us"),
+            (both, "us"),
+            ({"eu1"}, "us"),
+            ({"eu1"}, "eu"),
+        ):
             self.now += 40
             self.assertEqual(client.get("app/k").value, region)
             self.assertEqual(self.sent[-1].headers["Shoal-Context"], "POST")
 
     def carried(self) -> list[tuple[str, str, str]]:
         batches = [request for request in self.sent if request.url.path == "/v1/batch"]
-        return [(one.url.host[:2], item["at"], item["context"]) for one in batches for item in json.loads(one.content) if "get" in item]
+        return [
+            (one.url.host[:2], item["at"], item["context"])
+            for one in batches
+            for item in json.loads(one.content)
+            if "get" in item
+        ]
 
     def test_scans_and_queries_first_read_own_writes_after_a_move_and_a_return(self) -> None:
         client = self.connect()
@@ -131,7 +178,10 @@ class Regions(unittest.TestCase):
         for seconds in 0, 0, 600, 0:
             self.now += seconds
             client.find_page("app") if seconds else client.get("app/a")
-        self.assertEqual([one.url.params.get("level") for one in self.sent[-6:]], [None, None, "each", "each", "each", None])
+        self.assertEqual(
+            [one.url.params.get("level") for one in self.sent[-6:]],
+            [None, None, "each", "each", "each", None],
+        )
 
     def test_a_forgotten_write_in_a_lost_region_fails_one_read_and_no_put(self) -> None:
         for is_old in False, True:
@@ -191,9 +241,16 @@ class Regions(unittest.TestCase):
     def test_the_first_request_and_each_item_of_a_batch_stay_in_their_area(self) -> None:
         self.connect().get("eu/k")
         self.assertEqual([request.url.host for request in self.sent], ["eu1"])
-        results = self.connect().apply_many([(at, Operation.counter_add(1)) for at in ("eu/a", "us/b", "ap/c", "eu/d")])
-        self.assertEqual([getattr(one, "code", None) for one in results], [None, None, "wrong_region", None])
-        sent = {request.url.host: [item["at"] for item in json.loads(request.content)] for request in self.sent}
+        results = self.connect().apply_many(
+            [(at, Operation.counter_add(1)) for at in ("eu/a", "us/b", "ap/c", "eu/d")]
+        )
+        self.assertEqual(
+            [getattr(one, "code", None) for one in results], [None, None, "wrong_region", None]
+        )
+        sent = {
+            request.url.host: [item["at"] for item in json.loads(request.content)]
+            for request in self.sent
+        }
         self.assertEqual(sent, {"eu1": ["eu/a", "eu/d"], "us1": ["us/b"]})
 
     def test_a_batch_of_which_a_region_serves_nothing_moves_to_the_next(self) -> None:

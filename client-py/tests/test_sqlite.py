@@ -47,41 +47,67 @@ class Table:
     """A dataset in three places: as documents, as plain values, and as both in a keyspace without collections."""
 
     def __init__(self, shoal: Client, dataset: Dataset, keyspace: str, queries_count: int) -> None:
-        self.shoal, self.dataset, self.keyspace, self.flat = shoal, dataset, keyspace, f"{keyspace}-flat"
+        self.shoal, self.dataset, self.keyspace, self.flat = (
+            shoal,
+            dataset,
+            keyspace,
+            f"{keyspace}-flat",
+        )
         self.cases = cases_of(dataset, keyspace, self.flat, queries_count)
         self.changed: list[str] = []
-        shoal.create_keyspace(keyspace, conflict="siblings" if dataset.name == "movies" else "delete_wins")
+        shoal.create_keyspace(
+            keyspace, conflict="siblings" if dataset.name == "movies" else "delete_wins"
+        )
         shoal.create_keyspace(self.flat, conflict="lww", layout="key")
 
         # Half of the documents reach their indexed integers by an addition.
         added = list(dataset.rows)[::2]
         self.write(dataset.rows)
-        self.patch({key: self.integers(key, lambda number: Operation.put(number - 7)) for key in added})
+        self.patch(
+            {key: self.integers(key, lambda number: Operation.put(number - 7)) for key in added}
+        )
         self.add(added, 7)
 
     def create_indexes(self, wait: bool) -> None:
         for keyspace, across in (self.keyspace, False), (self.keyspace, True), (self.flat, False):
             for path in self.dataset.indexed:
                 self.shoal.create_index(keyspace, path, across=across, wait=wait)
-            self.shoal.create_index(keyspace, self.dataset.compound, name=COMPOUND + "-across" * across, across=across, wait=wait)
+            self.shoal.create_index(
+                keyspace,
+                self.dataset.compound,
+                name=COMPOUND + "-across" * across,
+                across=across,
+                wait=wait,
+            )
 
     def disturb(self) -> None:
         """Makes some rows wrong: by other values, by additions, by deletes, and by copies under new keys."""
         rows = self.dataset.rows
         self.changed = self.dataset.random.sample(list(rows), 16)
         swapped, added, deleted, copied = (self.changed[at::4] for at in range(4))
-        self.write({key: rows[other] for key, other in zip(swapped, added)} | dict.fromkeys(deleted) | {f"{key}+": rows[key] for key in copied})
+        self.write(
+            {key: rows[other] for key, other in zip(swapped, added)}
+            | dict.fromkeys(deleted)
+            | {f"{key}+": rows[key] for key in copied}
+        )
         self.add(added, 1000)
 
     def restore(self) -> None:
         swapped, added, deleted, copied = (self.changed[at::4] for at in range(4))
-        self.write({key: self.dataset.rows[key] for key in swapped + deleted} | {f"{key}+": None for key in copied})
+        self.write(
+            {key: self.dataset.rows[key] for key in swapped + deleted}
+            | {f"{key}+": None for key in copied}
+        )
         self.add(added, -1000)
 
     def places(self, key: str) -> list[tuple[Address, str]]:
         """Returns the addresses of a row, each with the operation that writes it."""
         flat = Address(self.flat, key), "put" if key[-1] in "02468" else "document"
-        return [(Address(self.keyspace, "documents", key), "document"), (Address(self.keyspace, "values", key), "put"), flat]
+        return [
+            (Address(self.keyspace, "documents", key), "document"),
+            (Address(self.keyspace, "values", key), "put"),
+            flat,
+        ]
 
     def write(self, rows: Json) -> None:
         """Replaces rows. `None` deletes one."""
@@ -92,11 +118,15 @@ class Table:
                     # A put in a batch would add a sibling.
                     self.shoal.put(address, value)
                 else:
-                    writes.append((address, Operation({form: value}) if value else Operation.delete()))
+                    writes.append(
+                        (address, Operation({form: value}) if value else Operation.delete())
+                    )
         self.apply(writes)
 
     def add(self, keys: Iterable[str], amount: int) -> None:
-        self.patch({key: self.integers(key, lambda _: Operation.counter_add(amount)) for key in keys})
+        self.patch(
+            {key: self.integers(key, lambda _: Operation.counter_add(amount)) for key in keys}
+        )
 
     def integers(self, key: str, change: Callable[[int], Operation]) -> list[Json]:
         """Returns the parts of a patch that changes each indexed integer outside of arrays."""
@@ -110,8 +140,19 @@ class Table:
         return parts
 
     def patch(self, parts: dict[str, list[Json]]) -> None:
-        documents = [(key, address) for key in parts for address, form in self.places(key) if form == "document"]
-        self.apply([(address, Operation({"patch": parts[key]})) for key, address in documents if parts[key]])
+        documents = [
+            (key, address)
+            for key in parts
+            for address, form in self.places(key)
+            if form == "document"
+        ]
+        self.apply(
+            [
+                (address, Operation({"patch": parts[key]}))
+                for key, address in documents
+                if parts[key]
+            ]
+        )
 
     def apply(self, writes: list[tuple[Address, Operation]]) -> None:
         for at in range(0, len(writes), BATCH_ROWS):
@@ -125,8 +166,14 @@ class Comparison(unittest.TestCase):
         self.servers, self.token, self.urls = start(SLOW_HANDOFF)
         self.tally = Counter[str]()
         with Client(self.urls, token=self.token, timeout=TIMEOUT) as self.shoal:
-            tables = [Table(self.shoal, one, f"{one.name}{seed}", QUERIES_COUNT) for seed in range(SEEDS_COUNT) for one in datasets(seed)]
-            tables.append(Table(self.shoal, flights(LARGE_ROWS_COUNT), "flights", LARGE_QUERIES_COUNT))
+            tables = [
+                Table(self.shoal, one, f"{one.name}{seed}", QUERIES_COUNT)
+                for seed in range(SEEDS_COUNT)
+                for one in datasets(seed)
+            ]
+            tables.append(
+                Table(self.shoal, flights(LARGE_ROWS_COUNT), "flights", LARGE_QUERIES_COUNT)
+            )
             cases = [case for table in tables for case in table.cases]
             for number, case in enumerate(cases):
                 self.assertIsNone(self.check(case, number))
@@ -140,7 +187,9 @@ class Comparison(unittest.TestCase):
                 self.restore_without(number % 3, tables)
                 self.compare_through(number % 3, cases[number::ROUNDS_COUNT])
 
-        unittest.addModuleCleanup(print, "queries compared with SQLite:", dict(sorted(self.tally.items())), flush=True)
+        unittest.addModuleCleanup(
+            print, "queries compared with SQLite:", dict(sorted(self.tally.items())), flush=True
+        )
         self.assertGreater(self.tally["not empty"], self.tally["all"] * 0.6)
         for kind in {*SCOPES, "or", "long in", "select", "aggregates"}:
             self.assertGreater(self.tally[f"{kind} by index"], self.tally[kind] * 0.2, kind)
@@ -155,7 +204,9 @@ class Comparison(unittest.TestCase):
             for table in tables:
                 table.create_indexes(wait)
         # The builds needed anti-entropy. From now on, it must leave missed writes to the queries.
-        self.assertIsNotNone(self.servers.run("--timeout", TIMEOUT, "repair", "rate", "1KiB", "--objects", 1))
+        self.assertIsNotNone(
+            self.servers.run("--timeout", TIMEOUT, "repair", "rate", "1KiB", "--objects", 1)
+        )
 
     def restore_without(self, node: int, tables: list[Table]) -> None:
         self.servers.end(node, signal.SIGTERM)
@@ -169,12 +220,17 @@ class Comparison(unittest.TestCase):
 
     def compare_through(self, node: int, cases: list[Case]) -> None:
         # A query that reads a whole table repairs it, so those with few rows go first.
-        for case in sorted(cases, key=lambda case: min(len(case.rows), case.query.get("limit", 1000)) or 1000):
+        for case in sorted(
+            cases, key=lambda case: min(len(case.rows), case.query.get("limit", 1000)) or 1000
+        ):
             index, where = self.check(case, node), case.query["where"]
             has = {
                 "not empty": case.rows,
                 "or": "or" in where,
-                "long in": any(isinstance(tests, dict) and len(tests.get("in", [])) > 4 for tests in where.values()),
+                "long in": any(
+                    isinstance(tests, dict) and len(tests.get("in", [])) > 4
+                    for tests in where.values()
+                ),
                 "select": "select" in case.query,
                 "aggregates": case.totals and case.aggregates,
             }
@@ -182,31 +238,58 @@ class Comparison(unittest.TestCase):
             self.tally.update(kinds + [f"{kind} by index" for kind in kinds if index])
             self.tally[COMPOUND] += (index or "").startswith(COMPOUND)
 
-        metrics = httpx.get(f"{self.urls[node]}/metrics", headers={"Authorization": f"Bearer {self.token}"}, timeout=TIMEOUT, trust_env=False)
-        [line] = [line for line in metrics.text.splitlines() if "keys" in line and '"read_repair"' in line]
+        metrics = httpx.get(
+            f"{self.urls[node]}/metrics",
+            headers={"Authorization": f"Bearer {self.token}"},
+            timeout=TIMEOUT,
+            trust_env=False,
+        )
+        [line] = [
+            line for line in metrics.text.splitlines() if "keys" in line and '"read_repair"' in line
+        ]
         self.tally["keys repaired by queries"] += int(line.split()[-1])
 
     def check(self, case: Case, node: int) -> str | None:
         """Compares the aggregates and the rows of a query, beginning at a node. Returns the index that it used."""
         about = f"{case.address} {case.query} {case.aggregates}\n{sql_of(case.query)}"
         options = {"from_" if name == "from" else name: value for name, value in case.query.items()}
-        limit, fields, reverse = options.pop("limit", 1000), options.pop("select", None), options.pop("reverse")
+        limit, fields, reverse = (
+            options.pop("limit", 1000),
+            options.pop("select", None),
+            options.pop("reverse"),
+        )
         self.shoal._cluster.node = node % 3
         if case.totals:
-            self.assertEqual(asdict(self.shoal.aggregate(case.address, **options, **case.aggregates)), case.totals, about)
+            self.assertEqual(
+                asdict(self.shoal.aggregate(case.address, **options, **case.aggregates)),
+                case.totals,
+                about,
+            )
 
-        ask: Any = functools.partial(self.shoal.select_page, fields=fields) if fields else self.shoal.find_page
-        page_rows = limit if case.pages_count == 1 else min(limit, len(case.rows)) // case.pages_count + 1
+        ask: Any = (
+            functools.partial(self.shoal.select_page, fields=fields)
+            if fields
+            else self.shoal.find_page
+        )
+        page_rows = (
+            limit if case.pages_count == 1 else min(limit, len(case.rows)) // case.pages_count + 1
+        )
         found: list[Any] = []
         while options.get("cursor", True) and len(found) < limit:
-            page = ask(case.address, limit=min(page_rows, limit - len(found)), reverse=reverse, **options)
+            page = ask(
+                case.address, limit=min(page_rows, limit - len(found)), reverse=reverse, **options
+            )
             found, options["cursor"] = found + page.rows, page.cursor
             # Each page comes from another node.
             self.shoal._cluster.node = (self.shoal._cluster.node + 1) % 3
 
         index: str | None = page.index
         about += f"\nin pages of {page_rows} by index {index}"
-        self.assertEqual([(row.collection, row.key) for row in found], [row[:2] for row in case.rows[:limit]], about)
+        self.assertEqual(
+            [(row.collection, row.key) for row in found],
+            [row[:2] for row in case.rows[:limit]],
+            about,
+        )
         values = [selected(row[2], case.query) for row in case.rows[:limit]]
         self.assertEqual([row.fields if fields else row.value for row in found], values, about)
         return index
@@ -221,11 +304,31 @@ def cases_of(dataset: Dataset, keyspace: str, flat: str, count: int) -> list[Cas
     }
     cases = []
     for number in range(count):
-        scope, query, aggregates = SCOPES[number % len(SCOPES)], dataset.query(), dataset.aggregates()
+        scope, query, aggregates = (
+            SCOPES[number % len(SCOPES)],
+            dataset.query(),
+            dataset.aggregates(),
+        )
         address, oracle = scopes[scope]
-        rows = [(collection or None, key, dataset.rows[key]) for collection, key in oracle.find(query)]
-        totals = oracle.aggregate(query, aggregates) if "order" not in query and dataset.random.random() < 0.6 else None
-        cases.append(Case(scope, address, query, rows, dataset.random.choice([1, 1, 1, 1, 2, 3]), aggregates, totals))
+        rows = [
+            (collection or None, key, dataset.rows[key]) for collection, key in oracle.find(query)
+        ]
+        totals = (
+            oracle.aggregate(query, aggregates)
+            if "order" not in query and dataset.random.random() < 0.6
+            else None
+        )
+        cases.append(
+            Case(
+                scope,
+                address,
+                query,
+                rows,
+                dataset.random.choice([1, 1, 1, 1, 2, 3]),
+                aggregates,
+                totals,
+            )
+        )
     for _, oracle in scopes.values():
         oracle.database.close()
     return cases

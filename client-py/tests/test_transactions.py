@@ -36,10 +36,16 @@ class Node(httpx.MockTransport):
 
     def respond(self, request: httpx.Request) -> httpx.Response:
         if request.method == "GET":
-            return httpx.Response(200, json={"name": "k", "n": 3, "layout": "key", "consistent": True})
+            return httpx.Response(
+                200, json={"name": "k", "n": 3, "layout": "key", "consistent": True}
+            )
         self.sent.append(json.loads(request.content))
         if "code" in (response := next(self.responses)):
-            return httpx.Response(409, json={"detail": "", **response}, headers={"Content-Type": "application/problem+json"})
+            return httpx.Response(
+                409,
+                json={"detail": "", **response},
+                headers={"Content-Type": "application/problem+json"},
+            )
         return httpx.Response(200, json=response)
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
@@ -68,12 +74,27 @@ class Transactions(unittest.TestCase):
             with self.subTest(case["name"]):
                 node = Node(*(response for _, response in case["exchanges"]))
                 try:
-                    self.assertEqual(node.client().transaction(lambda tx: play(tx, case["calls"])), case.get("read"))
+                    self.assertEqual(
+                        node.client().transaction(lambda tx: play(tx, case["calls"])),
+                        case.get("read"),
+                    )
                 except ShoalError as error:
-                    self.assertEqual([error.code, *(one[name] for one in error.unmet for name in ("at", "code"))], case.get("error"))
-                self.assertEqual([body["actions"] for body in node.sent], [actions for actions, _ in case["exchanges"]])
+                    self.assertEqual(
+                        [
+                            error.code,
+                            *(one[name] for one in error.unmet for name in ("at", "code")),
+                        ],
+                        case.get("error"),
+                    )
+                self.assertEqual(
+                    [body["actions"] for body in node.sent],
+                    [actions for actions, _ in case["exchanges"]],
+                )
                 if "keys" in case:
-                    self.assertEqual(len({body.get("idempotency_key") for body in node.sent} - {None}), case["keys"])
+                    self.assertEqual(
+                        len({body.get("idempotency_key") for body in node.sent} - {None}),
+                        case["keys"],
+                    )
 
     def test_concurrent_reads_check_each_other(self) -> None:
         async def read(tx: AsyncTransaction) -> Any:
@@ -81,18 +102,28 @@ class Transactions(unittest.TestCase):
 
         exchanges = CASES[0]["exchanges"][:2]
         node = Node(*(response for _, response in exchanges))
-        self.assertEqual(asyncio.run(AsyncClient("http://a", transport=node, timeout=300).transaction(read)), [5, None])
-        self.assertEqual([body["actions"] for body in node.sent], [actions for actions, _ in exchanges])
+        self.assertEqual(
+            asyncio.run(AsyncClient("http://a", transport=node, timeout=300).transaction(read)),
+            [5, None],
+        )
+        self.assertEqual(
+            [body["actions"] for body in node.sent], [actions for actions, _ in exchanges]
+        )
 
     def test_a_transaction_ends_with_its_function_or_its_time(self) -> None:
         with self.assertRaisesRegex(ShoalError, "has ended"):
             Node().client().transaction(lambda tx: tx).put("k/a", 1)
-        with self.assertRaisesRegex(ShoalError, "conflict"), patch("random.uniform", return_value=300):
+        with (
+            self.assertRaisesRegex(ShoalError, "conflict"),
+            patch("random.uniform", return_value=300),
+        ):
             Node({"code": "conflict"}).client().transaction(lambda tx: tx.put("k/a", 1))
 
     def test_an_unknown_commit_can_be_repeated_and_keeps_its_idempotency_key(self) -> None:
         too_old = {"code": "idempotency_key_refused", "idempotency_key": "1:2"}
-        node = Node({"code": "unknown"}, too_old, {"results": [{"version": 7, "value": 1}]}, too_old)
+        node = Node(
+            {"code": "unknown"}, too_old, {"results": [{"version": 7, "value": 1}]}, too_old
+        )
         shoal, actions = node.client(), [{"at": Address("k", "a/b"), "add": 1}]
         with self.assertRaises(UnknownOutcome) as raised:
             shoal.commit(actions)
@@ -100,4 +131,6 @@ class Transactions(unittest.TestCase):
 
         self.assertEqual(shoal.commit(actions, idempotency_key=key), [ActionResult(7, 1)])
         self.assertRaises(UnknownOutcome, shoal.commit, actions, idempotency_key=key)
-        self.assertEqual(node.sent, [{"actions": [{"at": "k/a%2Fb", "add": 1}], "idempotency_key": key}] * 4)
+        self.assertEqual(
+            node.sent, [{"actions": [{"at": "k/a%2Fb", "add": 1}], "idempotency_key": key}] * 4
+        )

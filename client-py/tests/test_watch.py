@@ -21,22 +21,32 @@ class Watching(unittest.TestCase):
 
         def respond(request: httpx.Request) -> httpx.Response:
             self.requests.append(request)
-            return httpx.Response(200, headers={"Content-Type": "text/event-stream"}, text=streams[len(self.requests) - 1])
+            return httpx.Response(
+                200,
+                headers={"Content-Type": "text/event-stream"},
+                text=streams[len(self.requests) - 1],
+            )
 
         client = Client("http://a,http://b", timeout=1e-9, transport=httpx.MockTransport(respond))
         client._cluster.regions.are_named = False
         return client.watch("app/c", position=position)
 
-    def test_the_position_of_a_change_does_not_pass_later_changes_that_arrived_with_it(self) -> None:
+    def test_the_position_of_a_change_does_not_pass_later_changes_that_arrived_with_it(
+        self,
+    ) -> None:
         changes = self.watch(f"{CHANGE}\n:\n\n{CHANGE}id: 2\n\nid: 3\n\n", position="1")
         self.assertEqual([next(changes).position, next(changes).position], ["1", "2"])
         self.assertEqual(self.requests[0].headers["Last-Event-ID"], "1")
 
     def test_a_watch_leaves_a_node_that_reports_an_error_or_is_silent_for_seconds(self) -> None:
-        self.assertEqual(next(self.watch("id: 1\n\n" + error("unavailable"), f"{CHANGE}\n")).kind, "deleted")
+        self.assertEqual(
+            next(self.watch("id: 1\n\n" + error("unavailable"), f"{CHANGE}\n")).kind, "deleted"
+        )
         first, second = self.requests
         self.assertNotEqual(first.url.host, second.url.host)
-        self.assertEqual((second.headers["Last-Event-ID"], second.extensions["timeout"]["read"]), ("1", 10))
+        self.assertEqual(
+            (second.headers["Last-Event-ID"], second.extensions["timeout"]["read"]), ("1", 10)
+        )
 
     def test_an_error_is_raised_if_it_is_final_or_every_node_has_it(self) -> None:
         for code, attempts_count in ("keyspace_gone", 1), ("limit", 2), ("unavailable", 3):

@@ -15,20 +15,40 @@ class WeakWrites(unittest.TestCase):
 
     def respond(self, request: httpx.Request) -> httpx.Response:
         if request.url.path == "/v1/keyspaces/app":
-            settings = {"n": 3, "r": "majority", "w": "majority", "conflict": "siblings", "layout": "key", "quorum": "strict", "ttl": None}
+            settings = {
+                "n": 3,
+                "r": "majority",
+                "w": "majority",
+                "conflict": "siblings",
+                "layout": "key",
+                "quorum": "strict",
+                "ttl": None,
+            }
             return httpx.Response(200, json={"name": "app", "id": "1", **settings, **self.settings})
         if request.url.path == "/v1/sessions":
             return httpx.Response(200, json={"session": "s"})
-        self.sent.append(request.method + "".join(f" {name}={value}" for name, value in request.url.params.items() if name in ("r", "w")))
+        self.sent.append(
+            request.method
+            + "".join(
+                f" {name}={value}"
+                for name, value in request.url.params.items()
+                if name in ("r", "w")
+            )
+        )
         if request.url.path == "/v1/batch":
             return httpx.Response(200, json=[{"acks": 1, "fallbacks": 0, "weak": True}])
         if request.method == "POST":
             self.assertRegex(request.content, b'"context":"seen"|"delete"')
             return httpx.Response(200, json={"acks": 1, "fallbacks": 0, "weak": True})
         if request.url.params.get("r") == "1":
-            return httpx.Response(200, json={"key": "k", "type": "register", "values": [{"json": 1}], "context": "seen"})
+            return httpx.Response(
+                200,
+                json={"key": "k", "type": "register", "values": [{"json": 1}], "context": "seen"},
+            )
         problem = {"code": "unavailable", "detail": "", "retry_after_ms": self.delay_ms}
-        return httpx.Response(503, json=problem, headers={"Content-Type": "application/problem+json"})
+        return httpx.Response(
+            503, json=problem, headers={"Content-Type": "application/problem+json"}
+        )
 
     def test_only_a_weak_put_replaces_what_one_replica_has(self) -> None:
         client = Client("http://a", transport=httpx.MockTransport(self.respond))

@@ -14,10 +14,21 @@ def notes_first(text):
     return "\n".join(sorted(text.splitlines(), key=lambda line: not line.startswith("note: ")))
 
 
-steps = re.findall(r"^\$ (shoal .*)\n((?:[^$`].*\n)*)", (HERE / "../../README.md").read_text(), re.MULTILINE)
+steps = re.findall(
+    r"^\$ (shoal .*)\n((?:[^$`].*\n)*)", (HERE / "../../README.md").read_text(), re.MULTILINE
+)
 assert steps, "the README has no transcript"
 for command, shown in steps:
-    done = subprocess.run(command, shell=True, input="", capture_output=True, text=True, check=False)
-    printed, pattern = done.stderr + done.stdout, ".*".join(map(re.escape, notes_first(shown).split("...")))
-    assert re.fullmatch(pattern, notes_first(printed)), f"$ {command}\n{printed}but the README shows:\n{shown}"
-    assert (done.returncode != 0) == ("error[" in shown), f"$ {command}\nexit code {done.returncode}"
+    done = subprocess.run(
+        command, shell=True, input="", capture_output=True, text=True, check=False
+    )
+    printed, pattern = (
+        done.stderr + done.stdout,
+        ".*".join(map(re.escape, notes_first(shown).split("..."))),
+    )
+    assert re.fullmatch(pattern, notes_first(printed)), (
+        f"$ {command}\n{printed}but the README shows:\n{shown}"
+    )
+    assert (done.returncode != 0) == ("error[" in shown), (
+        f"$ {command}\nexit code {done.returncode}"
+    )

@@ -23,7 +23,9 @@ class CommandFailed(AssertionError):
 
 
 def run(*command, input=""):
-    done = subprocess.run(command, input=input, capture_output=True, text=True, timeout=WAIT_S_MAX, check=False)
+    done = subprocess.run(
+        command, input=input, capture_output=True, text=True, timeout=WAIT_S_MAX, check=False
+    )
     if done.returncode != 0:
         raise CommandFailed(f"{command}: {done.stdout[-1000:]}{done.stderr}")
     return done.stdout.strip()
@@ -54,15 +56,26 @@ class Release:
     def __init__(self):
         self.namespace = f"test-{secrets.token_hex(3)}"
         self.home = WORK / self.namespace
-        self.values = ["image.tag=test", "resources.requests.cpu=100m", "resources.requests.memory=128Mi"]
+        self.values = [
+            "image.tag=test",
+            "resources.requests.cpu=100m",
+            "resources.requests.memory=128Mi",
+        ]
         self.values.append(f"persistence.storageClass={self.namespace}")
 
     def install(self, *values):
         set_zone("east")
-        self.create("Namespace", {"name": self.namespace, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}})
+        self.create(
+            "Namespace",
+            {
+                "name": self.namespace,
+                "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
+            },
+        )
         # This process resolves names as a pod of the namespace does.
         (WORK / "resolv.conf").write_text(
-            f"nameserver 10.88.0.1\nsearch {self.namespace}.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5\n")
+            f"nameserver 10.88.0.1\nsearch {self.namespace}.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5\n"
+        )
         for number in range(4):
             self.create_volume(number)
         self.create("Secret", {"name": "shoal"}, stringData={"cluster": secrets.token_hex(32)})
@@ -72,13 +85,25 @@ class Release:
         self.ca = self.shoal("connect-info", "--ca")
         self.tls = ssl.create_default_context(cadata=self.ca)
         for host in [*(pod["status"]["podIP"] for pod in self.pods()), "shoal"]:
-            until(f"a read at {host}", lambda: self.request(host, "GET", "/v1/data/app/absent")[0], 404)
+            until(
+                f"a read at {host}",
+                lambda: self.request(host, "GET", "/v1/data/app/absent")[0],
+                404,
+            )
 
     def remove(self, log):
         """Saves the pods' logs and the namespace's events, and deletes both."""
         with open(LOGS / f"{log}.log", "w") as file:
-            for command in ["get pods,events -o wide", "logs -l app.kubernetes.io/name=shoal --prefix --tail=-1 --ignore-errors"]:
-                subprocess.run(["kubectl", "-n", self.namespace, *command.split()], stdout=file, stderr=file, check=False)
+            for command in [
+                "get pods,events -o wide",
+                "logs -l app.kubernetes.io/name=shoal --prefix --tail=-1 --ignore-errors",
+            ]:
+                subprocess.run(
+                    ["kubectl", "-n", self.namespace, *command.split()],
+                    stdout=file,
+                    stderr=file,
+                    check=False,
+                )
         self.kubectl("delete", "namespace", self.namespace, "--wait=false")
 
     def kubectl(self, *arguments, input=""):
@@ -91,20 +116,47 @@ class Release:
         return self.get("pods", "-l", "app.kubernetes.io/component=node")["items"]
 
     def create(self, kind, metadata, **fields):
-        self.kubectl("create", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": kind, "metadata": metadata} | fields))
+        self.kubectl(
+            "create",
+            "-f",
+            "-",
+            input=json.dumps({"apiVersion": "v1", "kind": kind, "metadata": metadata} | fields),
+        )
 
     def create_volume(self, number):
         """Makes a volume that looks like a new disk: owned by root, with lost+found."""
         path = self.home / f"volume-{number}"
         (path / "lost+found").mkdir(mode=0o700, parents=True)
-        anywhere = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
-        self.create("PersistentVolume", {"name": f"{self.namespace}-{number}"}, spec={
-            "storageClassName": self.namespace, "capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"],
-            "local": {"path": str(path)}, "nodeAffinity": {"required": anywhere}})
+        anywhere = {
+            "nodeSelectorTerms": [
+                {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+            ]
+        }
+        self.create(
+            "PersistentVolume",
+            {"name": f"{self.namespace}-{number}"},
+            spec={
+                "storageClassName": self.namespace,
+                "capacity": {"storage": "20Gi"},
+                "accessModes": ["ReadWriteOnce"],
+                "local": {"path": str(path)},
+                "nodeAffinity": {"required": anywhere},
+            },
+        )
 
     def apply(self, *values):
         self.values += values
-        run("helm", "upgrade", "--install", "-n", self.namespace, "shoal", CHART, "--set", ",".join(self.values))
+        run(
+            "helm",
+            "upgrade",
+            "--install",
+            "-n",
+            self.namespace,
+            "shoal",
+            CHART,
+            "--set",
+            ",".join(self.values),
+        )
 
     def upgrade(self, *values):
         self.apply(*values)
@@ -114,9 +166,21 @@ class Release:
         """Installs a second release, `shoal-REGION`, whose three nodes join those of this one."""
         for number in range(4, 6):
             self.create_volume(number)
-        seeds = ",".join(f"shoal-{number}.shoal-ring.{self.namespace}.svc.cluster.local:7400" for number in range(2))
+        seeds = ",".join(
+            f"shoal-{number}.shoal-ring.{self.namespace}.svc.cluster.local:7400"
+            for number in range(2)
+        )
         values = [*self.values, "secretName=shoal", f"region={region}", f"join={{{seeds}}}"]
-        run("helm", "install", "-n", self.namespace, f"shoal-{region}", CHART, "--set", ",".join(values))
+        run(
+            "helm",
+            "install",
+            "-n",
+            self.namespace,
+            f"shoal-{region}",
+            CHART,
+            "--set",
+            ",".join(values),
+        )
         self.kubectl("rollout", "status", f"statefulset/shoal-{region}")
 
     def until_rolled_out(self):
@@ -132,25 +196,39 @@ class Release:
         connection = http.client.HTTPConnection(host, 7400, timeout=30)
         try:
             connection.connect()
-            connection.sock = self.tls.wrap_socket(connection.sock, server_hostname="shoal" if host[0].isdigit() else host)
+            connection.sock = self.tls.wrap_socket(
+                connection.sock, server_hostname="shoal" if host[0].isdigit() else host
+            )
             return self.send(connection, method, path, body)
         finally:
             connection.close()
 
     def send(self, connection, method, path, body):
-        connection.request(method, path, body, {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"})
+        connection.request(
+            method,
+            path,
+            body,
+            {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"},
+        )
         response = connection.getresponse()
         return response.status, response.read().decode()
 
     def metric(self, name):
         """Returns the value at each node."""
         pages = [self.request(pod["status"]["podIP"], "GET", "/metrics")[1] for pod in self.pods()]
-        values = [float(line.split()[-1]) for page in pages for line in page.splitlines() if line.startswith((name + " ", name + "{"))]
+        values = [
+            float(line.split()[-1])
+            for page in pages
+            for line in page.splitlines()
+            if line.startswith((name + " ", name + "{"))
+        ]
         assert values, f"no metric {name}"
         return values
 
     def keys(self, pod="shoal-0"):
-        return {json.loads(line)["key"] for line in self.shoal("export", "app", pod=pod).splitlines()}
+        return {
+            json.loads(line)["key"] for line in self.shoal("export", "app", pod=pod).splitlines()
+        }
 
     def owners(self):
         """Returns the zone of each member that is to hold partitions."""
@@ -159,7 +237,10 @@ class Release:
 
 
 def is_ready(pod):
-    return any(one["type"] == "Ready" and one["status"] == "True" for one in pod["status"].get("conditions", []))
+    return any(
+        one["type"] == "Ready" and one["status"] == "True"
+        for one in pod["status"].get("conditions", [])
+    )
 
 
 class Writer(threading.Thread):
@@ -176,7 +257,11 @@ class Writer(threading.Thread):
         for number in itertools.count():
             write = "PUT", f"/v1/data/app/k{number}", str(number)
             try:
-                status, text = self.release.send(self.shared, *write) if number % 2 else self.release.request("shoal", *write)
+                status, text = (
+                    self.release.send(self.shared, *write)
+                    if number % 2
+                    else self.release.request("shoal", *write)
+                )
             except Exception as error:
                 self.shared.close()
                 status, text = 0, repr(error)
@@ -195,5 +280,10 @@ class Writer(threading.Thread):
         self.stopped.set()
         self.join()
         self.shared.close()
-        print(f"    {len(self.acknowledged)} writes acknowledged, {len(self.failed)} failed", *self.failed[:3], *self.failed[3:][-1:],
-              sep="\n    ", flush=True)
+        print(
+            f"    {len(self.acknowledged)} writes acknowledged, {len(self.failed)} failed",
+            *self.failed[:3],
+            *self.failed[3:][-1:],
+            sep="\n    ",
+            flush=True,
+        )

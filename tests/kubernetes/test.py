@@ -30,13 +30,35 @@ UNDER_REPLICATED = "shoal_partitions_under_replicated"
 class Chart(unittest.TestCase):
     def test_valid_values_render_and_invalid_ones_are_refused(self):
         values = "backup.enabled=true,backup.repository=s3://bucket/a,nodeSelector.disk=ssd,podAnnotations.a=b"
-        run("helm", "lint", "--strict", CHART, "--kube-version=1.35.0", "--set", f"{values},podMonitor.enabled=true")
-        manifests = run("helm", "template", "db", CHART, "--set", values, "-f", "-", input="settings: { wal_bytes_max: 2000000000 }")
+        run(
+            "helm",
+            "lint",
+            "--strict",
+            CHART,
+            "--kube-version=1.35.0",
+            "--set",
+            f"{values},podMonitor.enabled=true",
+        )
+        manifests = run(
+            "helm",
+            "template",
+            "db",
+            CHART,
+            "--set",
+            values,
+            "-f",
+            "-",
+            input="settings: { wal_bytes_max: 2000000000 }",
+        )
         self.assertIn('"2000000000"', manifests)
         run("kubectl", "create", "--dry-run=server", "-f", "-", input=manifests)
         for invalid, named in [
-            ("replicas=2", "replicas"), ("replicsa=4", "replicsa"), ("failureDomain=rack", "failureDomain"), ("settings.zone=a", "zone"),
-            ("backup.enabled=true", "repository"), ("backup.enabled=true,backup.repository=/backups/a", "existingClaim"),
+            ("replicas=2", "replicas"),
+            ("replicsa=4", "replicsa"),
+            ("failureDomain=rack", "failureDomain"),
+            ("settings.zone=a", "zone"),
+            ("backup.enabled=true", "repository"),
+            ("backup.enabled=true,backup.repository=/backups/a", "existingClaim"),
         ]:
             with self.assertRaisesRegex(CommandFailed, f"(?s)Error: .*{named}"):
                 run("helm", "template", CHART, "--set", invalid)
@@ -64,23 +86,38 @@ class Cluster(unittest.TestCase):
 
     def until_owners(self, owners):
         until("the owners and their zones", self.release.owners, owners)
-        until("the end of rebalancing", lambda: len(json.loads(self.release.shoal("cluster", "status", "--json"))["active"]), 1)
+        until(
+            "the end of rebalancing",
+            lambda: len(json.loads(self.release.shoal("cluster", "status", "--json"))["active"]),
+            1,
+        )
 
     def fill(self):
         """Writes 4 MB, and returns the keys."""
         keys = {f"old{number}" for number in range(1000)}
-        records = [{"key": key, "type": "register", "value": {"json": secrets.token_urlsafe(3000)}} for key in keys]
+        records = [
+            {"key": key, "type": "register", "value": {"json": secrets.token_urlsafe(3000)}}
+            for key in keys
+        ]
         self.release.shoal("import", "app", "-", input="\n".join(map(json.dumps, records)))
         return keys
 
     def lose_volume(self, pod):
         self.release.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
-        until(f"{pod} has started", lambda: self.release.kubectl("get", "pod", pod, "-o=jsonpath={.status.containerStatuses[*].started}"), "true")
+        until(
+            f"{pod} has started",
+            lambda: self.release.kubectl(
+                "get", "pod", pod, "-o=jsonpath={.status.containerStatuses[*].started}"
+            ),
+            "true",
+        )
 
     def evict(self, pod):
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
         path = f"/api/v1/namespaces/{self.release.namespace}/pods/{pod}/eviction"
-        return json.loads(self.release.kubectl("create", "--raw", path, "-f", "-", input=json.dumps(eviction)))["status"]
+        return json.loads(
+            self.release.kubectl("create", "--raw", path, "-f", "-", input=json.dumps(eviction))
+        )["status"]
 
     def uids(self):
         return {pod["metadata"]["uid"] for pod in self.release.pods()}
@@ -103,8 +140,12 @@ class Cluster(unittest.TestCase):
             # The kubelet has had several chances to find the node ready after it began to rebuild.
             until("shoal-2 rebuilds", lambda: self.is_catching_up("shoal-2"))
             self.after_probes("shoal-2", 10)
-            self.assertTrue(self.is_catching_up("shoal-2"), "the rebuild has ended too early for this test")
-            with self.assertRaisesRegex(CommandFailed, "disruption budget", msg="the eviction was granted"):
+            self.assertTrue(
+                self.is_catching_up("shoal-2"), "the rebuild has ended too early for this test"
+            )
+            with self.assertRaisesRegex(
+                CommandFailed, "disruption budget", msg="the eviction was granted"
+            ):
                 self.evict("shoal-1")
             self.assertEqual([is_ready(pod) for pod in release.pods()], [True, True, False])
             self.assertNotIn(0, release.metric(UNDER_REPLICATED))
@@ -125,8 +166,14 @@ class Cluster(unittest.TestCase):
 
     def readiness_probes(self, pod):
         uid = self.release.get("pod", pod)["metadata"]["uid"]
-        lines = run("kubectl", "get", "--raw", "/api/v1/nodes/machine/proxy/metrics/probes").splitlines()
-        return sum(int(line.split()[-1]) for line in lines if line.startswith("prober_probe_total") and uid in line and "Readiness" in line)
+        lines = run(
+            "kubectl", "get", "--raw", "/api/v1/nodes/machine/proxy/metrics/probes"
+        ).splitlines()
+        return sum(
+            int(line.split()[-1])
+            for line in lines
+            if line.startswith("prober_probe_total") and uid in line and "Readiness" in line
+        )
 
     def test_scaling_out_in_and_out_again_gives_data_to_the_node_in_a_new_zone(self):
         release = self.install()
@@ -142,7 +189,10 @@ class Cluster(unittest.TestCase):
             self.until_owners(three)
 
             release.apply("replicas=4")
-            until("the remedy in the log", lambda: "shoal cluster join shoal-3" in release.kubectl("logs", "shoal-3"))
+            until(
+                "the remedy in the log",
+                lambda: "shoal cluster join shoal-3" in release.kubectl("logs", "shoal-3"),
+            )
             self.after_probes("shoal-3", 5)
             self.assertEqual([is_ready(pod) for pod in release.pods()], [True, True, True, False])
             release.shoal("cluster", "join", "shoal-3")
@@ -164,7 +214,14 @@ class Cluster(unittest.TestCase):
         release.kubectl("scale", "statefulset/shoal", "--replicas=1")
         release.until_rolled_out()
         self.after_probes("shoal-0", 5)
-        self.assertEqual([key for key in keys if release.request("shoal", "GET", f"/v1/data/app/{key}?r=1")[0] != 200], [])
+        self.assertEqual(
+            [
+                key
+                for key in keys
+                if release.request("shoal", "GET", f"/v1/data/app/{key}?r=1")[0] != 200
+            ],
+            [],
+        )
 
     def test_a_release_in_a_second_region_gets_all_data_and_serves_it_without_the_first(self):
         release = self.install("region=eu")
@@ -186,40 +243,99 @@ class Cluster(unittest.TestCase):
     def test_prometheus_discovers_and_scrapes_all_pods(self):
         release = self.install()
         home = shutil.copytree(ROOT / "deploy/prometheus", release.home / "prometheus")
-        (home / "token").write_text(release.shoal("token", "create", "prometheus", "--grant", "read:*"))
+        (home / "token").write_text(
+            release.shoal("token", "create", "prometheus", "--grant", "read:*")
+        )
         (home / "ca.pem").write_text(release.ca)
         config = (home / "kubernetes.yml").read_text().replace("15s", "2s")
-        (home / "prometheus.yml").write_text(config.replace("[default] }", f"[{release.namespace}] }}\n        kubeconfig_file: {WORK}/.kube/config"))
-        prometheus = subprocess.Popen(["prometheus", "--web.listen-address=127.0.0.1:9090", "--log.level=error"], cwd=home)
+        (home / "prometheus.yml").write_text(
+            config.replace(
+                "[default] }",
+                f"[{release.namespace}] }}\n        kubeconfig_file: {WORK}/.kube/config",
+            )
+        )
+        prometheus = subprocess.Popen(
+            ["prometheus", "--web.listen-address=127.0.0.1:9090", "--log.level=error"], cwd=home
+        )
         self.addCleanup(prometheus.wait)
         self.addCleanup(prometheus.kill)
 
         def query(expression):
-            with urllib.request.urlopen("http://127.0.0.1:9090/api/v1/query?query=" + urllib.parse.quote(expression)) as response:
-                return sorted((one["metric"]["instance"], one["value"][1]) for one in json.load(response)["data"]["result"])
+            with urllib.request.urlopen(
+                "http://127.0.0.1:9090/api/v1/query?query=" + urllib.parse.quote(expression)
+            ) as response:
+                return sorted(
+                    (one["metric"]["instance"], one["value"][1])
+                    for one in json.load(response)["data"]["result"]
+                )
 
-        until("targets", lambda: query('up{job="shoal"}'), [(f"shoal-{number}", "1") for number in range(3)])
+        until(
+            "targets",
+            lambda: query('up{job="shoal"}'),
+            [(f"shoal-{number}", "1") for number in range(3)],
+        )
         self.until_replicated()
-        until(UNDER_REPLICATED, lambda: query(UNDER_REPLICATED), [(f"shoal-{number}", "0") for number in range(3)])
+        until(
+            UNDER_REPLICATED,
+            lambda: query(UNDER_REPLICATED),
+            [(f"shoal-{number}", "0") for number in range(3)],
+        )
 
     def test_the_backup_jobs_make_a_backup_that_can_be_restored(self):
         never = [f"backup.{command}.schedule=@yearly" for command in ["create", "prune", "verify"]]
-        release = self.install("backup.enabled=true", "backup.repository=/backups/shoal", "backup.existingClaim=backups", *never)
-        url, token = release.shoal("connect-info"), release.shoal("token", "create", "backups", "--grant", "read:*")
-        release.create("Secret", {"name": "shoal-backup"}, stringData={"SHOAL_URL": url, "SHOAL_TOKEN": token})
-        release.create("PersistentVolumeClaim", {"name": "backups"}, spec={
-            "storageClassName": release.namespace, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
+        release = self.install(
+            "backup.enabled=true",
+            "backup.repository=/backups/shoal",
+            "backup.existingClaim=backups",
+            *never,
+        )
+        url, token = (
+            release.shoal("connect-info"),
+            release.shoal("token", "create", "backups", "--grant", "read:*"),
+        )
+        release.create(
+            "Secret", {"name": "shoal-backup"}, stringData={"SHOAL_URL": url, "SHOAL_TOKEN": token}
+        )
+        release.create(
+            "PersistentVolumeClaim",
+            {"name": "backups"},
+            spec={
+                "storageClassName": release.namespace,
+                "accessModes": ["ReadWriteOnce"],
+                "resources": {"requests": {"storage": "1Gi"}},
+            },
+        )
         keys = self.fill()
         for command in ["init", "create", "prune", "verify"]:
             release.kubectl("create", "job", command, f"--from=cronjob/shoal-backup-{command}")
-            until(f"the end of {command}", lambda: bool({"succeeded", "failed"} & set(release.get("job", command)["status"])))
-            self.assertIn("succeeded", release.get("job", command)["status"], release.kubectl("logs", f"job/{command}"))
+            until(
+                f"the end of {command}",
+                lambda: bool({"succeeded", "failed"} & set(release.get("job", command)["status"])),
+            )
+            self.assertIn(
+                "succeeded",
+                release.get("job", command)["status"],
+                release.kubectl("logs", f"job/{command}"),
+            )
 
-        volume = release.get("pv", release.get("pvc/backups")["spec"]["volumeName"])["spec"]["local"]["path"]
+        volume = release.get("pv", release.get("pvc/backups")["spec"]["volumeName"])["spec"][
+            "local"
+        ]["path"]
         release.shoal("keyspace", "drop", "app", "--yes")
-        run("env", f"SHOAL_TOKEN={release.token}", os.environ["SHOAL_PROGRAM"], "--url", url, "restore", f"{volume}/shoal")
+        run(
+            "env",
+            f"SHOAL_TOKEN={release.token}",
+            os.environ["SHOAL_PROGRAM"],
+            "--url",
+            url,
+            "restore",
+            f"{volume}/shoal",
+        )
         self.assertEqual(release.keys(), keys)
-        until("the time of the backup", lambda: min(release.metric("shoal_last_backup_timestamp_seconds")) > 0)
+        until(
+            "the time of the backup",
+            lambda: min(release.metric("shoal_last_backup_timestamp_seconds")) > 0,
+        )
 
 
 if __name__ == "__main__":

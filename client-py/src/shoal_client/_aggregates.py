@@ -30,8 +30,14 @@ def with_page(before: Aggregates, page: Json) -> Aggregates:
     return Aggregates(
         before.count + index(page["count"]),
         {path: _add(before.sum.get(path, 0), value) for path, value in page.get("sum", {}).items()},
-        {path: _extreme(min, before.min.get(path), value) for path, value in page.get("min", {}).items()},
-        {path: _extreme(max, before.max.get(path), value) for path, value in page.get("max", {}).items()},
+        {
+            path: _extreme(min, before.min.get(path), value)
+            for path, value in page.get("min", {}).items()
+        },
+        {
+            path: _extreme(max, before.max.get(path), value)
+            for path, value in page.get("max", {}).items()
+        },
     )
 
 
@@ -42,7 +48,13 @@ def _add(one: float, other: float) -> Any:
 
 def _extreme(choose: Callable[..., Any], *values: Any) -> Any:
     def rank(value: Any) -> tuple[int, Any]:
-        return (0, value) if isinstance(value, bool) else (2, value) if isinstance(value, str) else (1, _exact(value))
+        return (
+            (0, value)
+            if isinstance(value, bool)
+            else (2, value)
+            if isinstance(value, str)
+            else (1, _exact(value))
+        )
 
     return choose((value for value in values if value is not None), key=rank, default=None)
 

@@ -15,13 +15,20 @@ T = TypeVar("T")
 
 
 def send_batch(
-    cluster: Cluster, items: list[Json], repeat: Literal["reads", "counts_again"], read: Callable[[Json], T], parameters: Json
+    cluster: Cluster,
+    items: list[Json],
+    repeat: Literal["reads", "counts_again"],
+    read: Callable[[Json], T],
+    parameters: Json,
 ) -> Call[list[T | ShoalError]]:
     """Returns a result for each item. The error of a request is raised only if that request had all items."""
 
     def read_all(sent: list[Json], responses: list[Json]) -> list[T | ShoalError]:
         successes = (None, "not_found") if repeat == "reads" else (None,)
-        return [read(one) if one.get("code") in successes else error_of(one) for _, one in zip(sent, responses, strict=True)]
+        return [
+            read(one) if one.get("code") in successes else error_of(one)
+            for _, one in zip(sent, responses, strict=True)
+        ]
 
     deadline, names = cluster.deadline(), [item["at"].split("/")[0] for item in items]
     areas: dict[str, str | ShoalError] = {}
@@ -36,11 +43,22 @@ def send_batch(
             results.update(dict.fromkeys(positions, area))
             continue
         sent = [items[at] for at in positions]
-        request = Request("POST", "batch", parameters, body=encode_json(sent), repeat=repeat, first_address=sent[0]["at"])
+        request = Request(
+            "POST",
+            "batch",
+            parameters,
+            body=encode_json(sent),
+            repeat=repeat,
+            first_address=sent[0]["at"],
+        )
         # An area that is down leaves time for the others.
         until = (now := time.monotonic()) + (deadline - now) / (len(distinct) - done_count)
         try:
-            results.update(zip(positions, (yield from cluster.request(request, until, partial(read_all, sent)))))
+            results.update(
+                zip(
+                    positions, (yield from cluster.request(request, until, partial(read_all, sent)))
+                )
+            )
         except ShoalError as error:
             if len(sent) == len(items) and error.code not in UNSERVED:
                 raise

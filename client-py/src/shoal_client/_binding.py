@@ -35,7 +35,9 @@ class method(Generic[P, T]):
     @overload
     def __get__(self, client: Client | Files, owner: object) -> Callable[P, T]: ...
     @overload
-    def __get__(self, client: AsyncClient | AsyncFiles, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def __get__(
+        self, client: AsyncClient | AsyncFiles, owner: object
+    ) -> Callable[P, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         function = self.awaiting if owner._awaits else self.blocking
         return function if client is None else MethodType(function, client)
@@ -61,9 +63,13 @@ class generator(Generic[P, T]):
         self.blocking, self.awaiting, self.__doc__ = blocking, awaiting, begin.__doc__
 
     @overload
-    def __get__(self, client: Client | Files, owner: object) -> Callable[P, Generator[T, None, None]]: ...
+    def __get__(
+        self, client: Client | Files, owner: object
+    ) -> Callable[P, Generator[T, None, None]]: ...
     @overload
-    def __get__(self, client: AsyncClient | AsyncFiles, owner: object) -> Callable[P, AsyncGenerator[T, None]]: ...
+    def __get__(
+        self, client: AsyncClient | AsyncFiles, owner: object
+    ) -> Callable[P, AsyncGenerator[T, None]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         function = self.awaiting if owner._awaits else self.blocking
         return function if client is None else MethodType(function, client)

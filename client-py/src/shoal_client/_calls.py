@@ -28,7 +28,16 @@ from ._regions import CARRIED_KEYS_MAX, Regions
 T = TypeVar("T")
 
 #: The codes after which another node, or a later attempt, may succeed.
-RETRYABLE = {"unavailable", "overloaded", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
+RETRYABLE = {
+    "unavailable",
+    "overloaded",
+    "not_serving",
+    "hints_full",
+    "timeout",
+    "unknown",
+    "connect",
+    "protocol",
+}
 #: The refusals of a region that has stored nothing. A batch that gets no other results moves to the next one.
 UNSERVED = {"unavailable", "wrong_region"}
 #: The errors that a read may have only because of the level `each`.
@@ -100,7 +109,11 @@ class Request:
     @property
     def address(self) -> str:
         """The address of the data that the request carries; empty if it has none."""
-        return self.path.partition("/")[2] if self.path.startswith(("data/", "query/")) else self.first_address
+        return (
+            self.path.partition("/")[2]
+            if self.path.startswith(("data/", "query/"))
+            else self.first_address
+        )
 
     @property
     def is_write(self) -> bool:
@@ -170,7 +183,10 @@ def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]
     """Waits for a lock, and returns the function that releases it."""
     release: Callable[[], None] | None = yield Lock(name, deadline - time.monotonic(), count)
     if release is None:
-        raise ShoalError("timeout", "timed out waiting for earlier calls; raise `timeout`, or make fewer calls at once")
+        raise ShoalError(
+            "timeout",
+            "timed out waiting for earlier calls; raise `timeout`, or make fewer calls at once",
+        )
     return release
 
 
@@ -184,26 +200,48 @@ class Session:
 
     def can_write(self, path: str) -> bool:
         """Returns whether the next write to this key can be numbered."""
-        is_young = 0 <= time.time() - self.began < SESSION_SECONDS and len(self.numbers) < SESSION_KEYS_MAX
+        is_young = (
+            0 <= time.time() - self.began < SESSION_SECONDS and len(self.numbers) < SESSION_KEYS_MAX
+        )
         return is_young and self.numbers.get(path, 0) is not None
 
 
 class Cluster:
     """The nodes of a client, and its session."""
 
-    def __init__(self, urls: str | Sequence[str], token: str | None, timeout: float, region: str | None = None, failover: bool = True) -> None:
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        token: str | None,
+        timeout: float,
+        region: str | None = None,
+        failover: bool = True,
+    ) -> None:
         self.pin: PinnedCa | None = None
         if isinstance(urls, str) and urls.startswith("shoal://"):
             urls, self.pin = parse_cluster_url(urls)
-        self.urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
-        if not self.urls or not all(re.fullmatch(r"https?://(\[[\w:.]+]|[\w.-]+)(:\d{1,5})?(/[\w./-]*)?", url) for url in self.urls):
-            raise ShoalError("config", f"invalid URLs {urls!r}: give one shoal:// URL, or some of the form http://HOST:PORT or https://HOST:PORT")
+        self.urls = [
+            url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)
+        ]
+        if not self.urls or not all(
+            re.fullmatch(r"https?://(\[[\w:.]+]|[\w.-]+)(:\d{1,5})?(/[\w./-]*)?", url)
+            for url in self.urls
+        ):
+            raise ShoalError(
+                "config",
+                f"invalid URLs {urls!r}: give one shoal:// URL, or some of the form http://HOST:PORT or https://HOST:PORT",
+            )
         if not isinstance(timeout, (int, float)) or not 0 < timeout <= TIMEOUT_MAX_SECONDS:
-            raise ShoalError("config", f"invalid timeout {timeout}: it must be positive, and at most {TIMEOUT_MAX_SECONDS} seconds")
+            raise ShoalError(
+                "config",
+                f"invalid timeout {timeout}: it must be positive, and at most {TIMEOUT_MAX_SECONDS} seconds",
+            )
         if token and not re.fullmatch(r"[!-~]+", token.strip()):
             raise ShoalError("config", "invalid token: it must be one word of ASCII characters")
         self.headers = {"Authorization": f"Bearer {token.strip()}"} if token else {}
-        if region is not None and not (isinstance(region, str) and re.fullmatch("[a-z0-9_-]{1,64}", region)):
+        if region is not None and not (
+            isinstance(region, str) and re.fullmatch("[a-z0-9_-]{1,64}", region)
+        ):
             raise ShoalError("config", f"invalid region {region!r}: use 1 to 64 of a-z 0-9 _ -")
         self.regions, self.check_at = Regions(region, failover), 0.0
         self.timeout = timeout
@@ -227,24 +265,38 @@ class Cluster:
         try:
             return httpx.Request(
                 request.method,
-                self.urls[node] + (request.path if request.path.startswith("/") else f"/v1/{request.path}"),
-                params={name: value for name, value in request.parameters.items() if value is not None},
+                self.urls[node]
+                + (request.path if request.path.startswith("/") else f"/v1/{request.path}"),
+                params={
+                    name: value for name, value in request.parameters.items() if value is not None
+                },
                 headers={**self.headers, **request.headers},
                 content=request.body,
-                extensions={"timeout": httpx.Timeout(seconds).as_dict(), "sni_hostname": NODE_NAME if self.pin else None},
+                extensions={
+                    "timeout": httpx.Timeout(seconds).as_dict(),
+                    "sni_hostname": NODE_NAME if self.pin else None,
+                },
             )
         except (httpx.InvalidURL, UnicodeError) as error:
             raise ShoalError("config", f"invalid request: {error}") from error
 
     def may_go_on(self, error: ShoalError, failures_count: int) -> bool:
         """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts, or another region."""
-        return is_retryable(error) or error.code in ("untrusted", "wrong_region") and failures_count < len(self.urls)
+        return (
+            is_retryable(error)
+            or error.code in ("untrusted", "wrong_region")
+            and failures_count < len(self.urls)
+        )
 
     def pause_after(self, node: int, failures_count: int) -> float:
         """Turns to the node after this one. Returns how long to wait: not at all until each node was tried."""
         self.node = (node + 1) % len(self.urls)
         rounds = failures_count // len(self.urls)
-        return random.uniform(0, min(PAUSE_FIRST_SECONDS * 2 ** min(rounds, 10), PAUSE_MAX_SECONDS)) if rounds else 0
+        return (
+            random.uniform(0, min(PAUSE_FIRST_SECONDS * 2 ** min(rounds, 10), PAUSE_MAX_SECONDS))
+            if rounds
+            else 0
+        )
 
     def choose(self, address: str, failed: Sequence[int]) -> int:
         """Returns the node for the next attempt of a request."""
@@ -252,7 +304,9 @@ class Cluster:
             return self.node
         first, count = self.node, len(self.urls)
         settings = self.settings.get(address.split("/")[0], (0, {}))[1]
-        return self.regions.choose([(first + step) % count for step in range(count)], settings, failed)
+        return self.regions.choose(
+            [(first + step) % count for step in range(count)], settings, failed
+        )
 
     def locate(self, address: str, deadline: float) -> Call[None]:
         """Learns the regions of the nodes and of a keyspace, before any of its data is sent. Only the first measurement is waited for."""
@@ -279,9 +333,18 @@ class Cluster:
         try:
             if not self.regions.reaches(area):
                 try:
-                    yield from self.request(Request("GET", f"/v1/data/{keyspace}/", {"limit": 1}), deadline, bool)
+                    yield from self.request(
+                        Request("GET", f"/v1/data/{keyspace}/", {"limit": 1}), deadline, bool
+                    )
                 except ShoalError as error:
-                    self.urls = [*dict.fromkeys([*self.urls, *(f"https://{host}" for host in error.problem.get("addresses", []))])]
+                    self.urls = [
+                        *dict.fromkeys(
+                            [
+                                *self.urls,
+                                *(f"https://{host}" for host in error.problem.get("addresses", [])),
+                            ]
+                        )
+                    ]
                 yield from self.measure_all(deadline)
         finally:
             release()
@@ -309,12 +372,20 @@ class Cluster:
         """Delays the return to a region unless one of its nodes is ready."""
         for node in range(len(self.urls)):
             if self.regions.of(node) == region:
-                response = yield Send(self.prepare(Request("GET", "/readyz"), node, MEASURE_SECONDS))
+                response = yield Send(
+                    self.prepare(Request("GET", "/readyz"), node, MEASURE_SECONDS)
+                )
                 if isinstance(response, httpx.Response) and response.is_success:
                     return
         self.regions.leave(region)
 
-    def request(self, request: Request, deadline: float, read: Callable[[Any], T], may_be_stored: bool = False) -> Call[T]:
+    def request(
+        self,
+        request: Request,
+        deadline: float,
+        read: Callable[[Any], T],
+        may_be_stored: bool = False,
+    ) -> Call[T]:
         """Sends a request to one node after the other, until an `attempt` succeeds."""
         failed: list[int] = []
         try:
@@ -324,7 +395,11 @@ class Cluster:
             raise (UnknownOutcome(str(refusal)) if may_be_stored else refusal) from None
         error = ShoalError("timeout", "no response before the deadline")
         may_read_again = not request.is_write and bool(request.address)
-        while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
+        while (
+            release := _nothing
+            if request.lease_seconds
+            else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX))
+        ):
             if (seconds := deadline - time.monotonic()) <= 0:
                 release()
                 break
@@ -335,12 +410,16 @@ class Cluster:
                 release()
                 break
             part = ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout)
-            seconds = min(seconds, max(part, TRANSACTION_SECONDS) if request.path == "transaction" else part)
+            seconds = min(
+                seconds, max(part, TRANSACTION_SECONDS) if request.path == "transaction" else part
+            )
             failure, region, doubted = None, self.regions.serving(node), self.doubted(request, node)
             if request.repeat == "counts_again":
                 failure = yield from self.probe(request, node, seconds)
                 seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
-            elif not doubted and (request.path.startswith("query/") or request.address.endswith("/")):
+            elif not doubted and (
+                request.path.startswith("query/") or request.address.endswith("/")
+            ):
                 failure = yield from self.carry(request, node, seconds, deadline)
                 seconds = min(seconds, max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS))
             attempt = self.attempt_at_each if doubted else self.attempt
@@ -361,14 +440,25 @@ class Cluster:
             if error.code == "wrong_region" and request.address:
                 # The keyspace has moved. Further attempts follow it, and the next call fetches its settings.
                 name = request.address.split("/")[0]
-                self.settings[name] = 0, {**self.settings.get(name, (0, {}))[1], "regions": error.problem["regions"], "confined": True}
+                self.settings[name] = (
+                    0,
+                    {
+                        **self.settings.get(name, (0, {}))[1],
+                        "regions": error.problem["regions"],
+                        "confined": True,
+                    },
+                )
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
             if error.code in VERDICTS or request.can_fall_back and error.code == "unavailable":
                 raise error
             if not self.may_go_on(error, failures_count):
                 break
             pause = max(self.pause_after(node, failures_count), failure.pause_seconds)
-            if may_be_stored and request.repeat == "counts_again" or time.monotonic() + pause >= deadline:
+            if (
+                may_be_stored
+                and request.repeat == "counts_again"
+                or time.monotonic() + pause >= deadline
+            ):
                 break
             yield Sleep(pause)
         raise UnknownOutcome(str(error)) if may_be_stored else error
@@ -378,26 +468,50 @@ class Cluster:
         if len(self.urls) == 1:
             return None
         probe = Request("GET", "/healthz")
-        response = yield Send(self.prepare(probe.again() if "Connection" in request.headers else probe, node, seconds))
-        failure = Failure.of(response) if isinstance(response, httpx.RequestError) or response.is_server_error else None
+        response = yield Send(
+            self.prepare(probe.again() if "Connection" in request.headers else probe, node, seconds)
+        )
+        failure = (
+            Failure.of(response)
+            if isinstance(response, httpx.RequestError) or response.is_server_error
+            else None
+        )
         return failure and Failure(failure.error)
 
     def doubted(self, request: Request, node: int) -> set[str]:
         """Returns the keyspaces of a read that have forgotten writes which the region of a node may lack."""
-        if not self.regions.are_named or request.is_write or request.is_for_write or request.parameters.get("level") == "each":
+        if (
+            not self.regions.are_named
+            or request.is_write
+            or request.is_for_write
+            or request.parameters.get("level") == "each"
+        ):
             return set()
         doubted = self.regions.doubted_in(self.regions.serving(node))
-        addresses = [item["at"] for item in decode_json(request.body)] if doubted and request.path == "batch" else [request.address]
+        addresses = (
+            [item["at"] for item in decode_json(request.body)]
+            if doubted and request.path == "batch"
+            else [request.address]
+        )
         return doubted & {address.split("/")[0] for address in addresses}
 
-    def attempt_at_each(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
+    def attempt_at_each(
+        self, request: Request, node: int, seconds: float, read: Callable[[Any], T]
+    ) -> Call[T | Failure]:
         """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with `stale` once."""
 
         def read_all(document: Any) -> T | Failure:
-            refused = [one for one in document if one.get("code") in TOO_HIGH] if request.path == "batch" else []
+            refused = (
+                [one for one in document if one.get("code") in TOO_HIGH]
+                if request.path == "batch"
+                else []
+            )
             return Failure(error_of(refused[0])) if refused else read(document)
 
-        keyspaces, raised = self.doubted(request, node), replace(request, parameters={**request.parameters, "level": "each"})
+        keyspaces, raised = (
+            self.doubted(request, node),
+            replace(request, parameters={**request.parameters, "level": "each"}),
+        )
         result: T | Failure = yield from self.attempt(raised, node, seconds, read_all)
         if not isinstance(result, Failure):
             self.regions.confirm(keyspaces)
@@ -406,20 +520,41 @@ class Cluster:
             return Failure(ShoalError("stale", STALE))
         return result
 
-    def carry(self, scan: Request, node: int, seconds: float, deadline: float) -> Call[Failure | None]:
+    def carry(
+        self, scan: Request, node: int, seconds: float, deadline: float
+    ) -> Call[Failure | None]:
         """Brings the client's writes to the region of a scan or a query, by reading their keys there.
 
         Those that cannot be fetched fail it once, or the last writes to a lost region would stop all queries.
         """
         region = self.regions.serving(node)
-        missing, stale = self.regions.missing_in(region, scan.address, bool(scan.parameters.get("below"))), []
+        missing, stale = (
+            self.regions.missing_in(region, scan.address, bool(scan.parameters.get("below"))),
+            [],
+        )
         while missing:
             if (seconds := min(seconds, deadline - time.monotonic())) <= 0:
-                return Failure(ShoalError("timeout", "this client's writes are still being fetched from another region; try again"))
-            sent, missing, count_before = missing[:CARRIED_KEYS_MAX], missing[CARRIED_KEYS_MAX:], len(missing)
-            body = encode_json([{"at": at, "get": True, "context": own.context} for at, own in sent])
+                return Failure(
+                    ShoalError(
+                        "timeout",
+                        "this client's writes are still being fetched from another region; try again",
+                    )
+                )
+            sent, missing, count_before = (
+                missing[:CARRIED_KEYS_MAX],
+                missing[CARRIED_KEYS_MAX:],
+                len(missing),
+            )
+            body = encode_json(
+                [{"at": at, "get": True, "context": own.context} for at, own in sent]
+            )
             batch = Request("POST", "batch", {"level": "local"}, scan.headers, body)
-            errors = yield from self.attempt(batch, node, seconds, lambda results: [error_of(one) if "code" in one else None for one in results])
+            errors = yield from self.attempt(
+                batch,
+                node,
+                seconds,
+                lambda results: [error_of(one) if "code" in one else None for one in results],
+            )
             if isinstance(errors, Failure):
                 return errors
             for (at, own), error in zip(sent, errors):
@@ -435,22 +570,37 @@ class Cluster:
             own.regions.add(region)
         return Failure(ShoalError("stale", STALE)) if stale else None
 
-    def attempt(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
+    def attempt(
+        self, request: Request, node: int, seconds: float, read: Callable[[Any], T]
+    ) -> Call[T | Failure]:
         """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
         if request.path.startswith(("data/", "query/", "batch", "transaction")):
-            request = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
+            request = replace(
+                request,
+                parameters={
+                    **request.parameters,
+                    "timeout_ms": max(1, int(seconds * NODE_PART * 1000)),
+                },
+            )
         response = yield Send(self.prepare(request, node, seconds))
         if isinstance(response, httpx.Response) and "Shoal-Region" in response.headers:
             self.regions.are_named = True
             self.regions.responded[node] = response.headers["Shoal-Region"]
-        if isinstance(response, httpx.Response) and response.is_success and request.is_without_result:
+        if (
+            isinstance(response, httpx.Response)
+            and response.is_success
+            and request.is_without_result
+        ):
             return read({}) if response.status_code == 204 else Failure.foreign(response)
         if failure := Failure.of(response):
             return failure
         if self.regions.are_named is None:
             self.regions.are_named = False
         try:
-            document, region = decode_json(response.content), response.headers.get("Shoal-Region", "")
+            document, region = (
+                decode_json(response.content),
+                response.headers.get("Shoal-Region", ""),
+            )
             if request.path.startswith("query/") and not document["complete"]:
                 return Failure(ShoalError("limit", "a row is too large to be read"))
             if self.regions.are_named and request.path == "batch":
@@ -462,8 +612,12 @@ class Cluster:
                 document = {**document, "context": context}
                 self.regions.note(request.address, document, request.is_write, region)
                 if request.method == "GET" and not request.parameters.get("r"):
-                    self.regions.fetched(request.address, request.headers.get("Shoal-Context"), region)
-            return read({**document, "date": response.headers["Date"]} if request.wants_date else document)
+                    self.regions.fetched(
+                        request.address, request.headers.get("Shoal-Context"), region
+                    )
+            return read(
+                {**document, "date": response.headers["Date"]} if request.wants_date else document
+            )
         except MALFORMED:
             return Failure.foreign(response)
 
@@ -474,7 +628,9 @@ class Cluster:
             release = yield from hold(f"keyspaces/{name}", deadline)
             try:
                 if self.settings.get(name, (0, {}))[0] <= time.monotonic():
-                    keyspace = yield from self.request(Request("GET", f"keyspaces/{name}"), deadline, Keyspace.of)
+                    keyspace = yield from self.request(
+                        Request("GET", f"keyspaces/{name}"), deadline, Keyspace.of
+                    )
                     self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, keyspace.settings)
             finally:
                 release()
@@ -484,10 +640,16 @@ class Cluster:
         """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its path."""
         settings = yield from self.settings_of(request.path.removeprefix("data/"), deadline)
         if settings.get("consistent"):
-            return Written.decided((yield from self.decide(request, deadline, itemgetter("version"))), settings["n"])
+            return Written.decided(
+                (yield from self.decide(request, deadline, itemgetter("version"))), settings["n"]
+            )
         if settings.get("ttl_max"):
             # An expiring keyspace takes no numbered writes.
-            return (yield from self.request(replace(request, repeat="counts_again"), deadline, Written.of))
+            return (
+                yield from self.request(
+                    replace(request, repeat="counts_again"), deadline, Written.of
+                )
+            )
         try:
             return (yield from self.write_in_session(request, deadline))
         except ShoalError as error:
@@ -500,14 +662,24 @@ class Cluster:
     def decide(self, request: Request, deadline: float, read: Callable[[Any], int]) -> Call[int]:
         """Sends a write to a consistent keyspace until there is a verdict. Its idempotency key makes it count once."""
         # A slot takes one write to a key at a time. A lock has one holder, so holders need not wait for theirs.
-        release = _nothing if request.lease_seconds else (yield from hold(f"slot/{request.path}", deadline))
+        release = (
+            _nothing
+            if request.lease_seconds
+            else (yield from hold(f"slot/{request.path}", deadline))
+        )
         self.stamp = max(self.stamp + 1, time.time_ns() // 1000)
         idempotency_key = f"{self.holder_slot if request.lease_seconds else self.slot}:{self.stamp}"
         try:
             while True:
-                attempt = replace(request, headers={**request.headers, "Shoal-Idempotency-Key": idempotency_key}, repeat="counts_once")
+                attempt = replace(
+                    request,
+                    headers={**request.headers, "Shoal-Idempotency-Key": idempotency_key},
+                    repeat="counts_once",
+                )
                 try:
-                    return (yield from self.request(attempt, deadline, lambda done: index(read(done))))
+                    return (
+                        yield from self.request(attempt, deadline, lambda done: index(read(done)))
+                    )
                 except ShoalError as error:
                     if error.code != "idempotency_key_refused":
                         raise
@@ -519,7 +691,9 @@ class Cluster:
         """Sends a write with the next number of its key."""
         session = yield from self.session_for(request.path, deadline)
         last = session.numbers.get(request.path) or 0
-        parameters = {name: str(value) for name, value in request.parameters.items() if value is not None}
+        parameters = {
+            name: str(value) for name, value in request.parameters.items() if value is not None
+        }
         headers = {**request.headers, "Shoal-Session": f"{session.name}:{last + 1}"}
         # If the caller is cancelled, the number stays reserved.
         session.numbers[request.path] = None
@@ -535,7 +709,9 @@ class Cluster:
 
     def send(self, write: PendingWrite, deadline: float, may_be_stored: bool) -> Call[Written]:
         """Sends a numbered write until there is a verdict."""
-        request = Request(write.method, write.path, write.parameters, write.headers, write.body, "counts_once")
+        request = Request(
+            write.method, write.path, write.parameters, write.headers, write.body, "counts_once"
+        )
         try:
             return (yield from self.request(request, deadline, Written.of, may_be_stored))
         except UnknownOutcome as error:
@@ -547,7 +723,9 @@ class Cluster:
             # Concurrent calls must agree on one session, because a key remembers only 200.
             release = yield from hold("sessions", deadline)
             if (session := self.session) is None or not session.can_write(path):
-                name = yield from self.request(Request("POST", "sessions"), deadline, itemgetter("session"))
+                name = yield from self.request(
+                    Request("POST", "sessions"), deadline, itemgetter("session")
+                )
                 session = self.session = Session(name, time.time())
             release()
         return session
@@ -566,12 +744,29 @@ class Failure:
         """Returns the failure that a response stands for; `None` if it is a success, or says that a key is absent."""
         if isinstance(response, httpx.LocalProtocolError):
             return Failure(ShoalError("config", f"invalid request: {response}"))
-        if isinstance(response, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(response):
-            return Failure(ShoalError("untrusted", f"{response}; use the URL that `shoal connect-info` prints, or pass the right `ca`"))
+        if isinstance(response, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(
+            response
+        ):
+            return Failure(
+                ShoalError(
+                    "untrusted",
+                    f"{response}; use the URL that `shoal connect-info` prints, or pass the right `ca`",
+                )
+            )
         if isinstance(response, httpx.RequestError):
-            is_unsent = isinstance(response, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError))
-            code = "timeout" if isinstance(response, httpx.TimeoutException) and not is_unsent else "connect"
-            return Failure(ShoalError(code, f"{response.request.url.netloc.decode()}: {response!r}"), not is_unsent)
+            is_unsent = isinstance(
+                response,
+                (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError),
+            )
+            code = (
+                "timeout"
+                if isinstance(response, httpx.TimeoutException) and not is_unsent
+                else "connect"
+            )
+            return Failure(
+                ShoalError(code, f"{response.request.url.netloc.decode()}: {response!r}"),
+                not is_unsent,
+            )
         content_type = response.headers.get("Content-Type", "")
         if response.is_success and content_type.startswith("application/json"):
             return None
@@ -581,7 +776,9 @@ class Failure:
             error = error_of(response.json())
             if error.code == "not_found" and response.request.method == "GET":
                 return None
-            return Failure(error, error.code == "unknown", error.problem.get("retry_after_ms", 0) / 1000)
+            return Failure(
+                error, error.code == "unknown", error.problem.get("retry_after_ms", 0) / 1000
+            )
         except MALFORMED:
             return Failure.foreign(response)
 
@@ -596,7 +793,11 @@ def error_of(problem: Json) -> ShoalError:
     """Returns the error for a problem of the API."""
     if not re.fullmatch("[a-z_]+", problem["code"]):
         raise ValueError("not an error code")
-    error = UnknownOutcome(problem["detail"]) if problem["code"] == "unknown" else ShoalError(problem["code"], problem["detail"])
+    error = (
+        UnknownOutcome(problem["detail"])
+        if problem["code"] == "unknown"
+        else ShoalError(problem["code"], problem["detail"])
+    )
     error.problem = problem
     return error
 

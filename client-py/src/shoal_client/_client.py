@@ -80,10 +80,24 @@ class Client(Methods):
         Otherwise it calls `function` again, so that must have no other effects. If `function` raises, nothing is written.
         Raises as `commit` does. The client's `timeout` applies to each request, and ends the repetitions with `conflict`.
         """
-        return cast(T, self._run(transact(lambda: Transaction(self._cluster, self._run), function, self._cluster.deadline())))
+        return cast(
+            T,
+            self._run(
+                transact(
+                    lambda: Transaction(self._cluster, self._run),
+                    function,
+                    self._cluster.deadline(),
+                )
+            ),
+        )
 
     def watch(
-        self, address: Address | str, *, position: str | None = None, below: bool = False, initial: bool = True
+        self,
+        address: Address | str,
+        *,
+        position: str | None = None,
+        below: bool = False,
+        initial: bool = True,
     ) -> Generator[Change, None, None]:
         """Yields the content of a collection or a keyspace, and then every change.
 
@@ -132,7 +146,11 @@ class Client(Methods):
 
         def perform(step: Step, held: ExitStack) -> Any:
             with suppress(Empty):
-                return left.get(timeout=step.seconds) if isinstance(step, Sleep) else self._perform(step, held)
+                return (
+                    left.get(timeout=step.seconds)
+                    if isinstance(step, Sleep)
+                    else self._perform(step, held)
+                )
 
         def keep() -> None:
             self._keepers[lease] = threading.current_thread()
@@ -246,10 +264,24 @@ class AsyncClient(Methods):
 
     async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """The same as `Client.transaction`, for an `async def` function."""
-        return cast(T, await self._run(transact(lambda: AsyncTransaction(self._cluster, self._run), function, self._cluster.deadline())))
+        return cast(
+            T,
+            await self._run(
+                transact(
+                    lambda: AsyncTransaction(self._cluster, self._run),
+                    function,
+                    self._cluster.deadline(),
+                )
+            ),
+        )
 
     async def watch(
-        self, address: Address | str, *, position: str | None = None, below: bool = False, initial: bool = True
+        self,
+        address: Address | str,
+        *,
+        position: str | None = None,
+        below: bool = False,
+        initial: bool = True,
     ) -> AsyncGenerator[Change, None]:
         """The same as `Client.watch`, for `async for`."""
         watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
@@ -257,7 +289,9 @@ class AsyncClient(Methods):
         while True:
             self._follow_loop()
             try:
-                async with aclosing(await self._http.send(watch.request(), stream=True)) as response:
+                async with aclosing(
+                    await self._http.send(watch.request(), stream=True)
+                ) as response:
                     if is_stream(response):
                         async for chunk in response.aiter_bytes():
                             for change in watch.read(chunk):
@@ -283,7 +317,11 @@ class AsyncClient(Methods):
         A cancellation at any point releases the lock. `on_lost` runs in the event loop; it can be the `cancel` of the holder's task.
         """
         self._follow_loop()
-        lease, task, keepers = Lease(self._cluster, address, seconds, on_lost), asyncio.current_task(), self._keepers
+        lease, task, keepers = (
+            Lease(self._cluster, address, seconds, on_lost),
+            asyncio.current_task(),
+            self._keepers,
+        )
         acquired, left = asyncio.Event(), asyncio.Event()
 
         def leave(_: object = None) -> None:
@@ -293,7 +331,11 @@ class AsyncClient(Methods):
         async def perform(step: Step, held: ExitStack) -> Any:
             while True:
                 try:
-                    return await (_wait(left, step.seconds) if isinstance(step, Sleep) else self._perform(step, held))
+                    return await (
+                        _wait(left, step.seconds)
+                        if isinstance(step, Sleep)
+                        else self._perform(step, held)
+                    )
                 except asyncio.CancelledError:
                     # `asyncio.run` cancels all tasks at its end, and waits for them. The keeper must outlive the holder's task.
                     if task:
@@ -305,7 +347,9 @@ class AsyncClient(Methods):
             del keepers[lease]
             acquired.set()
 
-        keeper = keepers[lease] = asyncio.create_task(self._run(lease._keep(holder, wait, acquired.set), perform))
+        keeper = keepers[lease] = asyncio.create_task(
+            self._run(lease._keep(holder, wait, acquired.set), perform)
+        )
         try:
             keeper.add_done_callback(end)
             await acquired.wait()
@@ -331,7 +375,9 @@ class AsyncClient(Methods):
             self._started: set[asyncio.Task[None]] = set()
             self._locks: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
-    async def _run(self, call: Call[T], perform: Callable[[Step, ExitStack], Any] | None = None) -> T:
+    async def _run(
+        self, call: Call[T], perform: Callable[[Step, ExitStack], Any] | None = None
+    ) -> T:
         self._follow_loop()
         with ExitStack() as held:
             resume: Callable[[Any], Step] = call.send

@@ -31,7 +31,9 @@ class Connections:
     def __init__(self, options: dict[str, Any], pin: PinnedCa | None) -> None:
         self.pin = pin
         with _configuring("proxy"):
-            self.reused, self.single_use = (httpx.Client(limits=limits, **options) for limits in (REUSED, SINGLE_USE))
+            self.reused, self.single_use = (
+                httpx.Client(limits=limits, **options) for limits in (REUSED, SINGLE_USE)
+            )
 
     def send(self, request: httpx.Request, *, stream: bool = False) -> httpx.Response:
         """Sends a request, or raises `httpx.RequestError`."""
@@ -52,7 +54,9 @@ class AsyncConnections:
     def __init__(self, options: dict[str, Any], pin: PinnedCa | None) -> None:
         self.pin = pin
         with _configuring("proxy"):
-            self.reused, self.single_use = (httpx.AsyncClient(limits=limits, **options) for limits in (REUSED, SINGLE_USE))
+            self.reused, self.single_use = (
+                httpx.AsyncClient(limits=limits, **options) for limits in (REUSED, SINGLE_USE)
+            )
 
     async def send(self, request: httpx.Request, *, stream: bool = False) -> httpx.Response:
         """Sends a request, or raises `httpx.RequestError`."""
@@ -67,7 +71,9 @@ class AsyncConnections:
         await self.single_use.aclose()
 
 
-def pool_options(cluster: Cluster, ca: str | os.PathLike[str] | None, transport: object) -> dict[str, Any]:
+def pool_options(
+    cluster: Cluster, ca: str | os.PathLike[str] | None, transport: object
+) -> dict[str, Any]:
     """Returns the arguments for httpx, or raises `config`."""
     with _configuring("URL"):
         urls = [httpx.URL(url) for url in cluster.urls]
@@ -75,15 +81,25 @@ def pool_options(cluster: Cluster, ca: str | os.PathLike[str] | None, transport:
             raise ValueError("the port must be at most 65535")
     if cluster.pin:
         if ca or transport:
-            raise ShoalError("config", "a shoal:// URL pins its CA; use https:// URLs with `ca` or `transport`")
+            raise ShoalError(
+                "config", "a shoal:// URL pins its CA; use https:// URLs with `ca` or `transport`"
+            )
         return {"verify": cluster.pin.context, "trust_env": False}
     with _configuring("ca"):
         # Loading the system's certificates is slow. The other context trusts none.
         uses_tls = ca or any(url.scheme == "https" for url in urls)
-        verify = ssl.create_default_context(cafile=ca) if uses_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        verify = (
+            ssl.create_default_context(cafile=ca)
+            if uses_tls
+            else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        )
 
     # A node accepts a token without TLS only from its own machine, by whatever name the client knows it.
-    direct = [url for url in urls if _is_loopback(url.host) or url.scheme == "http" and "Authorization" in cluster.headers]
+    direct = [
+        url
+        for url in urls
+        if _is_loopback(url.host) or url.scheme == "http" and "Authorization" in cluster.headers
+    ]
     mounts = {f"{url.scheme}://{url.netloc.decode()}": None for url in direct}
     return {"verify": verify, "transport": transport, "mounts": mounts, "trust_env": direct != urls}
 

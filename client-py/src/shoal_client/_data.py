@@ -36,10 +36,15 @@ class Address:
 
     def __init__(self, *parts: str | bytes) -> None:
         if not parts or not all(part and isinstance(part, (str, bytes)) for part in parts):
-            raise ShoalError("config", f"invalid address {parts!r}: each part must be text or bytes, and not empty")
+            raise ShoalError(
+                "config",
+                f"invalid address {parts!r}: each part must be text or bytes, and not empty",
+            )
         try:
             # A URL would lose the parts `.` and `..` if their dots were not encoded.
-            object.__setattr__(self, "_path", "/".join(quote(part, safe="").replace(".", "%2E") for part in parts))
+            object.__setattr__(
+                self, "_path", "/".join(quote(part, safe="").replace(".", "%2E") for part in parts)
+            )
         except UnicodeError as error:
             raise ShoalError("config", f"invalid address {parts!r}: {error}") from error
 
@@ -108,9 +113,17 @@ class Operation:
         check_after(read)
         # To a node, a removal with the context `none` means all content.
         if read.context == "none" and "put" not in self.document:
-            raise ShoalError("context_required", "the read has found nothing, so there is nothing to remove")
+            raise ShoalError(
+                "context_required", "the read has found nothing, so there is nothing to remove"
+            )
         lifetime = read.lifetime if self.document.keys() & {"put", "patch", "document"} else None
-        return Operation({**self.document, "context": read.context, **({"lifetime": lifetime} if lifetime else {})})
+        return Operation(
+            {
+                **self.document,
+                "context": read.context,
+                **({"lifetime": lifetime} if lifetime else {}),
+            }
+        )
 
     def _members(self) -> Json:
         """Returns what is sent. Of a large map, that has only the lifetimes of the written fields."""
@@ -121,7 +134,9 @@ class Operation:
             names = written
         elif "patch" in self.document:
             names = [part["path"][0] for part in self.document["patch"]]
-        fields = {name: lifetime["fields"][name] for name in names or () if name in lifetime["fields"]}
+        fields = {
+            name: lifetime["fields"][name] for name in names or () if name in lifetime["fields"]
+        }
         return {**self.document, "lifetime": {**lifetime, "fields": fields}}
 
 
@@ -141,14 +156,20 @@ class Content:
     def type(self) -> Literal["register", "counter", "set", "flag", "map"] | None:
         """The type; `None` if there is no content. Raises `type_conflict` if there are several."""
         if len(self.documents) > 1:
-            raise ShoalError("type_conflict", f"the content has several types: {[one['type'] for one in self.documents]}")
+            raise ShoalError(
+                "type_conflict",
+                f"the content has several types: {[one['type'] for one in self.documents]}",
+            )
         return self.documents[0]["type"] if self.documents else None
 
     @property
     def siblings(self) -> list[Any]:
         """All concurrent values of a register: JSON values, or bytes. Raises `wrong_type` for other types."""
         values = self._member("register", "values", [])
-        return [value["json"] if "json" in value else base64.b64decode(value["base64"]) for value in values]
+        return [
+            value["json"] if "json" in value else base64.b64decode(value["base64"])
+            for value in values
+        ]
 
     @property
     def value(self) -> Any:
@@ -171,7 +192,11 @@ class Content:
     @property
     def expires_at(self) -> float | None:
         """When the last value of a register expires, in seconds since 1970; `None` if one never does, and for other content."""
-        ends = [value.get("expires_at") for document in self.documents for value in document.get("values", [{}])]
+        ends = [
+            value.get("expires_at")
+            for document in self.documents
+            for value in document.get("values", [{}])
+        ]
         return max(ends) / 1000 if ends and all(ends) else None
 
     def at(self, *fields: str) -> Content:
@@ -245,7 +270,12 @@ class Written:
     @staticmethod
     def of(document: Json) -> Written:
         """Reads an acknowledgement."""
-        return Written(document["acks"], document["fallbacks"], document["weak"], document.get("at_least_once", False))
+        return Written(
+            document["acks"],
+            document["fallbacks"],
+            document["weak"],
+            document.get("at_least_once", False),
+        )
 
     @staticmethod
     def decided(version: int, replicas_count: int) -> Written:
@@ -294,13 +324,18 @@ class CollectionSize:
     @staticmethod
     def of(document: Json) -> CollectionSize:
         """Reads a collection of a page."""
-        return CollectionSize(decode_name(document["collection"]), document["keys"], document["bytes"], weak=False)
+        return CollectionSize(
+            decode_name(document["collection"]), document["keys"], document["bytes"], weak=False
+        )
 
 
 def check_after(read: object) -> None:
     """Raises `context_required` if a write is to follow a read of selected fields."""
     if read is not None and not hasattr(read, "context"):
-        raise ShoalError("context_required", f"a {type(read).__name__} has no context; read the whole key, or patch without `after`")
+        raise ShoalError(
+            "context_required",
+            f"a {type(read).__name__} has no context; read the whole key, or patch without `after`",
+        )
 
 
 def each(documents: object, read: Callable[[Json], T]) -> list[T]:
@@ -313,7 +348,9 @@ def each(documents: object, read: Callable[[Json], T]) -> list[T]:
 def encode_json(value: Any) -> bytes:
     """Returns a value as JSON. Raises `value` if it has no such form."""
     try:
-        text = json.dumps(_checked(value), ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        text = json.dumps(
+            _checked(value), ensure_ascii=False, allow_nan=False, separators=(",", ":")
+        )
         # A lone surrogate has no UTF-8, and its escape is the same in Python and JSON.
         return re.sub(f'"{_MARK}(.+?)"', r"\1", text).encode(errors="backslashreplace")
     except (TypeError, ValueError, RecursionError) as error:

@@ -38,7 +38,15 @@ class Document:
         """Reads a row."""
         collection, key = decode_name(row.get("collection")), decode_name(row["key"])
         conflicts, context = row.get("conflicts", {}), row.get("context", "none")
-        return Document(collection, key, row["value"], conflicts, context, row.get("version"), row.get("lifetime"))
+        return Document(
+            collection,
+            key,
+            row["value"],
+            conflicts,
+            context,
+            row.get("version"),
+            row.get("lifetime"),
+        )
 
 
 @dataclass(frozen=True)
@@ -54,7 +62,9 @@ class Projection:
     @staticmethod
     def of(row: Json) -> Projection:
         """Reads a row."""
-        return Projection(decode_name(row.get("collection")), decode_name(row["key"]), row["fields"])
+        return Projection(
+            decode_name(row.get("collection")), decode_name(row["key"]), row["fields"]
+        )
 
 
 @dataclass(frozen=True)
@@ -75,7 +85,14 @@ class Index:
     def of(index: Json) -> Index:
         """Reads an index."""
         collection = decode_name(index.get("collection"))
-        return Index(index["name"], tuple(index["paths"]), collection, index["across"], index["ready"], index["progress"])
+        return Index(
+            index["name"],
+            tuple(index["paths"]),
+            collection,
+            index["across"],
+            index["ready"],
+            index["progress"],
+        )
 
 
 def encode_patch(changes: Json) -> Json | list[Json]:
@@ -106,5 +123,7 @@ def _part(path: list[str], change: Any) -> Json:
         change = Operation.delete() if change is None else Operation.put(change)
     part = {**change.document, "path": [*path, *change.document.get("path", [])]}
     if part.pop("context", "none") != "none":
-        raise ShoalError("value", "an operation in a patch cannot have its own `after`; pass that to `patch`")
+        raise ShoalError(
+            "value", "an operation in a patch cannot have its own `after`; pass that to `patch`"
+        )
     return part

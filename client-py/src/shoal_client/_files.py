@@ -50,17 +50,28 @@ class FileMethods:
 
     _awaits = False
 
-    def __init__(self, cluster: Cluster, run: Callable[[Call[Any]], Any], path: Address | str) -> None:
+    def __init__(
+        self, cluster: Cluster, run: Callable[[Call[Any]], Any], path: Address | str
+    ) -> None:
         self._keys, self._run = FileKeys(cluster, path), run
 
     @method
-    def put(self, data: bytes | bytearray | memoryview | IO[bytes], *, name: str = "", type: str = BINARY, prefix: str = "") -> Call[FileInfo]:
+    def put(
+        self,
+        data: bytes | bytearray | memoryview | IO[bytes],
+        *,
+        name: str = "",
+        type: str = BINARY,
+        prefix: str = "",
+    ) -> Call[FileInfo]:
         """Stores a new file, with one chunk of 256 KiB in memory at a time. Its id begins with `prefix`.
 
         Raises `limit` above 1 GiB, and `bad_request` in a keyspace that cannot hold files. After an error it tries to delete what it has sent.
         """
         if not (_is_text(name, 1024) and _is_text(type, 256)):
-            raise ShoalError("bad_request", "`name` must be a text of at most 1,024 bytes, and `type` one of 256")
+            raise ShoalError(
+                "bad_request", "`name` must be a text of at most 1,024 bytes, and `type` one of 256"
+            )
         source = io.BytesIO(data) if isinstance(data, (bytes, bytearray, memoryview)) else data
         keys, stem, size = self._keys, _checked_prefix(prefix) + secrets.token_hex(16), 0
         upload = f"{(yield from keys.now_ms()):012x}{secrets.token_hex(4)}"
@@ -73,9 +84,21 @@ class FileMethods:
                 hashes.append(sha256(chunk).hexdigest())
 
             stored = yield from keys.chunk_keys(f"{stem}~{upload}~")
-            if len(stored) < len(hashes) or not _is_aged(upload, (yield from keys.now_ms()), COMMIT_DAYS):
-                raise ShoalError("incomplete", "the upload has lost chunks, or has taken over 3 days")
-            manifest = {"file": 1, "name": name, "type": type, "size": size, "chunk_bytes": CHUNK_BYTES, "upload": upload, "sha256": hashes}
+            if len(stored) < len(hashes) or not _is_aged(
+                upload, (yield from keys.now_ms()), COMMIT_DAYS
+            ):
+                raise ShoalError(
+                    "incomplete", "the upload has lost chunks, or has taken over 3 days"
+                )
+            manifest = {
+                "file": 1,
+                "name": name,
+                "type": type,
+                "size": size,
+                "chunk_bytes": CHUNK_BYTES,
+                "upload": upload,
+                "sha256": hashes,
+            }
             yield from keys.create(stem, manifest)
         except Exception:
             # A sweep deletes the chunks that this leaves.
@@ -129,7 +152,9 @@ class FileMethods:
             if not old or run.has_manifest and len(run.uploads) == 1:
                 return
             # A manifest that this client cannot read may be of a later format.
-            if (value := (yield from self._keys.read(run.stem, "each"))) is None or _is_manifest(value):
+            if (value := (yield from self._keys.read(run.stem, "each"))) is None or _is_manifest(
+                value
+            ):
                 for upload in old - {value and value["upload"]}:
                     count += yield from self._keys.delete_chunks(f"{run.stem}~{upload}~")
 
@@ -177,31 +202,54 @@ class FileKeys:
     """The requests for the keys of one collection."""
 
     def __init__(self, cluster: Cluster, path: Address | str) -> None:
-        self.cluster, self.path = cluster, Address.path_of(Address(*path.split("/", 1)) if isinstance(path, str) else path)
+        self.cluster, self.path = (
+            cluster,
+            Address.path_of(Address(*path.split("/", 1)) if isinstance(path, str) else path),
+        )
         if self.path.count("/") != 1:
-            raise ShoalError("bad_request", f"invalid path {path!r}: files are stored in KEYSPACE/COLLECTION")
+            raise ShoalError(
+                "bad_request", f"invalid path {path!r}: files are stored in KEYSPACE/COLLECTION"
+            )
 
     def now_ms(self) -> Call[int]:
         """Checks that the keyspace can hold files, and returns the time of a node."""
 
         def read(settings: Json) -> tuple[bool, int]:
             n = settings["n"]
-            replies = sum(n // 2 + 1 if settings[name] == "majority" else settings[name] for name in "rw")
+            replies = sum(
+                n // 2 + 1 if settings[name] == "majority" else settings[name] for name in "rw"
+            )
             is_lasting = not settings.get("ttl") and not settings.get("ttl_max")
-            fits = settings.get("conflict") in ("lww", "delete_wins") and settings["layout"] == "collection" and is_lasting and replies > n
+            fits = (
+                settings.get("conflict") in ("lww", "delete_wins")
+                and settings["layout"] == "collection"
+                and is_lasting
+                and replies > n
+            )
             return fits, int(parsedate_to_datetime(settings["date"]).timestamp() * 1000)
 
         name = self.path.split("/")[0]
-        fits, now_ms = yield from self.cluster.request(Request("GET", f"keyspaces/{name}", wants_date=True), self.cluster.deadline(), read)
+        fits, now_ms = yield from self.cluster.request(
+            Request("GET", f"keyspaces/{name}", wants_date=True), self.cluster.deadline(), read
+        )
         if not fits:
-            raise ShoalError("bad_request", f"the keyspace {name} cannot hold files: it needs lww or delete_wins, collections, r + w > n, and no ttl")
+            raise ShoalError(
+                "bad_request",
+                f"the keyspace {name} cannot hold files: it needs lww or delete_wins, collections, r + w > n, and no ttl",
+            )
         return now_ms
 
     def create(self, key: str, value: bytes | Json) -> Call[None]:
         """Writes a chunk or a manifest."""
-        body, content_type = (value, BINARY) if isinstance(value, bytes) else (encode_json(value), "application/json")
+        body, content_type = (
+            (value, BINARY)
+            if isinstance(value, bytes)
+            else (encode_json(value), "application/json")
+        )
         try:
-            yield from self._send("PUT", key, {"quorum": "strict"}, body=body, headers={"Content-Type": content_type})
+            yield from self._send(
+                "PUT", key, {"quorum": "strict"}, body=body, headers={"Content-Type": content_type}
+            )
         except ShoalError as error:
             # The right `create` refuses the repetition of a put whose response was lost.
             if error.code != "forbidden" or (yield from self.read(key)) != value:
@@ -212,7 +260,11 @@ class FileKeys:
         headers = self.cluster.regions.own_write(self._address(key), "Shoal-Context")
         record = yield from self._send("GET", key, {"level": level}, headers=headers)
         value = record.get("values", [{}])[0]
-        return None if record.get("code") == "not_found" else value.get("json") or b64decode(value.get("base64", ""))
+        return (
+            None
+            if record.get("code") == "not_found"
+            else value.get("json") or b64decode(value.get("base64", ""))
+        )
 
     def manifest(self, id: str) -> Call[Json | None]:
         """Returns the checked manifest of a file, if it has one."""
@@ -224,12 +276,18 @@ class FileKeys:
     def chunks(self, id: str) -> Generator[Step | bytes, Any, None]:
         """Yields the chunks of a file between its steps."""
         if not (manifest := (yield from self.manifest(id))):
-            raise ShoalError("not_found", f"the file {id} is deleted, or its upload has not finished")
+            raise ShoalError(
+                "not_found", f"the file {id} is deleted, or its upload has not finished"
+            )
         for index, digest in enumerate(manifest["sha256"]):
             chunk = yield from self.read(f"{_stem(id)}~{manifest['upload']}~{index:04x}")
-            is_whole = isinstance(chunk, bytes) and len(chunk) == min(CHUNK_BYTES, manifest["size"] - index * CHUNK_BYTES)
+            is_whole = isinstance(chunk, bytes) and len(chunk) == min(
+                CHUNK_BYTES, manifest["size"] - index * CHUNK_BYTES
+            )
             if not is_whole or sha256(chunk).hexdigest() != digest:
-                raise ShoalError("incomplete", f"chunk {index} of the file {id} is missing or wrong")
+                raise ShoalError(
+                    "incomplete", f"chunk {index} of the file {id} is missing or wrong"
+                )
             yield chunk
 
     def delete(self, stem: str) -> Call[None]:
@@ -252,7 +310,9 @@ class FileKeys:
             keys += [key[0] for key in (yield from pages.next()).rows if key]
         return keys
 
-    def walk(self, prefix: str, level: str | None, visit: Callable[[Run], Generator[T, Any, None]]) -> Generator[Step | T, Any, None]:
+    def walk(
+        self, prefix: str, level: str | None, visit: Callable[[Run], Generator[T, Any, None]]
+    ) -> Generator[Step | T, Any, None]:
         """Visits each run of keys, and skips from one upload to the next."""
         options = {"prefix": _checked_prefix(prefix), "level": level}
         pages = self._listing(options)
@@ -275,7 +335,9 @@ class FileKeys:
         def request(paging: Json) -> Request:
             return Request("GET", f"data/{self.path}/", {"keys": True, **options, **paging})
 
-        return Pages(self.cluster, request, lambda row: KEY.fullmatch(str(row.get("key"))), None, None)
+        return Pages(
+            self.cluster, request, lambda row: KEY.fullmatch(str(row.get("key"))), None, None
+        )
 
     def _address(self, key: str) -> str:
         return f"{self.path}/{Address.path_of(Address(key))}"
@@ -292,7 +354,9 @@ def _read_chunk(source: IO[bytes]) -> bytes:
     while len(chunk) < CHUNK_BYTES:
         piece = source.read(CHUNK_BYTES - len(chunk)) if hasattr(source, "read") else None
         if not isinstance(piece, bytes):
-            raise ShoalError("bad_request", "a file is made of bytes, or of a file that is open in binary mode")
+            raise ShoalError(
+                "bad_request", "a file is made of bytes, or of a file that is open in binary mode"
+            )
         if not piece:
             break
         chunk += piece
@@ -302,10 +366,24 @@ def _read_chunk(source: IO[bytes]) -> bytes:
 def _is_manifest(value: Any) -> bool:
     with suppress(*MALFORMED):
         size, hashes = value["size"], value["sha256"]
-        is_described = value["file"] == 1 and _is_text(value["name"], 1024) and _is_text(value["type"], 256)
-        is_sized = type(size) is int and 0 <= size <= FILE_BYTES_MAX and value["chunk_bytes"] == CHUNK_BYTES
-        is_hashed = isinstance(hashes, list) and all(re.fullmatch("[0-9a-f]{64}", one) for one in hashes)
-        return bool(is_described and is_sized and is_hashed and len(hashes) == -(-size // CHUNK_BYTES) and re.fullmatch("[0-9a-f]{20}", value["upload"]))
+        is_described = (
+            value["file"] == 1 and _is_text(value["name"], 1024) and _is_text(value["type"], 256)
+        )
+        is_sized = (
+            type(size) is int
+            and 0 <= size <= FILE_BYTES_MAX
+            and value["chunk_bytes"] == CHUNK_BYTES
+        )
+        is_hashed = isinstance(hashes, list) and all(
+            re.fullmatch("[0-9a-f]{64}", one) for one in hashes
+        )
+        return bool(
+            is_described
+            and is_sized
+            and is_hashed
+            and len(hashes) == -(-size // CHUNK_BYTES)
+            and re.fullmatch("[0-9a-f]{20}", value["upload"])
+        )
     return False
 
 
@@ -314,7 +392,12 @@ def _info(stem: str, manifest: Json) -> FileInfo:
         return sha256(text.encode()).hexdigest()
 
     name, type, size = manifest["name"], manifest["type"], manifest["size"]
-    return FileInfo(stem + digest(" ".join([str(size), digest(name), digest(type), *manifest["sha256"]])), name, type, size)
+    return FileInfo(
+        stem + digest(" ".join([str(size), digest(name), digest(type), *manifest["sha256"]])),
+        name,
+        type,
+        size,
+    )
 
 
 def _is_aged(upload: str, now_ms: int, days: tuple[float, float]) -> bool:
@@ -322,7 +405,11 @@ def _is_aged(upload: str, now_ms: int, days: tuple[float, float]) -> bool:
 
 
 def _is_text(text: object, bytes_max: int) -> bool:
-    return isinstance(text, str) and not re.search(r"[\ud800-\udfff]", text) and len(text.encode()) <= bytes_max
+    return (
+        isinstance(text, str)
+        and not re.search(r"[\ud800-\udfff]", text)
+        and len(text.encode()) <= bytes_max
+    )
 
 
 def _stem(id: str) -> str:
@@ -333,5 +420,7 @@ def _stem(id: str) -> str:
 
 def _checked_prefix(prefix: str) -> str:
     if not _is_text(prefix, 256) or "~" in prefix:
-        raise ShoalError("bad_request", "the prefix must be a text of at most 256 bytes, without `~`")
+        raise ShoalError(
+            "bad_request", "the prefix must be a text of at most 256 bytes, without `~`"
+        )
     return prefix

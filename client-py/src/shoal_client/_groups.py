@@ -29,7 +29,9 @@ class Groups:
     @method
     def create_group(self, kind: str, *, nonce: str | None = None) -> Call[Json]:
         """Returns a new group with its `id`. That of a service has no members. The same `nonce` of 32 hex digits gives the same group."""
-        body = encode_json({"kind": kind, "nonce": secrets.token_hex(16) if nonce is None else nonce})
+        body = encode_json(
+            {"kind": kind, "nonce": secrets.token_hex(16) if nonce is None else nonce}
+        )
         return self._ask(Request("POST", "groups", body=body, repeat="counts_once"), "id")
 
     @method
@@ -53,48 +55,82 @@ class Groups:
         yield from self._change_group("DELETE", group, "members", user)
 
     @method
-    def invite(self, group: str, role: str, *, email: str | None = None, expires_in: int | None = None) -> Call[Json]:
+    def invite(
+        self, group: str, role: str, *, email: str | None = None, expires_in: int | None = None
+    ) -> Call[Json]:
         """Returns the `id` and the `code` of an invitation for one person, valid for `expires_in` seconds (default and limit: 7 days)."""
         secret = secrets.token_hex(16)
-        invited = yield from self._change_group("POST", group, "invitations", role=role, email=email, expires_in=expires_in, secret=secret)
+        invited = yield from self._change_group(
+            "POST",
+            group,
+            "invitations",
+            role=role,
+            email=email,
+            expires_in=expires_in,
+            secret=secret,
+        )
         return {"id": invited["id"], "code": f"{group}.{secret}"}
 
     @generator
     def groups(self, *, user: str | None = None) -> Pages[Json]:
         """Yields all groups with their `members_count`, or those of a user with its `role`."""
-        request = Request("GET", "groups", {"all": True}) if user is None else Request("GET", _path("users", user))
+        request = (
+            Request("GET", "groups", {"all": True})
+            if user is None
+            else Request("GET", _path("users", user))
+        )
         return _Listing(self._cluster, request, "groups")
 
     @generator
     def users(self, *, search: str | None = None, email: str | None = None) -> Pages[Json]:
         """Yields the `user`, `issuer`, `subject`, `name` and `email` of users who have logged in. Nobody has verified `name`."""
-        return _Listing(self._cluster, Request("GET", "users", {"search": search, "email": email}), "users")
+        return _Listing(
+            self._cluster, Request("GET", "users", {"search": search, "email": email}), "users"
+        )
 
     @method
     def user_id(self, issuer: str, subject: str) -> Call[str]:
         """Returns the id of a user, also before the first login. `issuer` is its name in the policy."""
         if not isinstance(issuer, str) or not isinstance(subject, str):
             raise ShoalError("config", "the issuer and the subject must be text")
-        found = yield from self._ask(Request("GET", "users", {"issuer": issuer, "subject": subject}), "users")
+        found = yield from self._ask(
+            Request("GET", "users", {"issuer": issuer, "subject": subject}), "users"
+        )
         return str(found["users"][0]["user"])
 
     @method
     def delete_user(self, id: str) -> Call[None]:
         """Deletes the profile of a user, but neither its memberships nor its data."""
-        yield from self._cluster.request(Request("DELETE", _path("users", id), repeat="counts_once"), self._cluster.deadline(), bool)
+        yield from self._cluster.request(
+            Request("DELETE", _path("users", id), repeat="counts_once"),
+            self._cluster.deadline(),
+            bool,
+        )
 
     def _ask(self, request: Request, member: str) -> Call[Json]:
-        return self._cluster.request(request, self._cluster.deadline(), lambda response: _having(response, member))
+        return self._cluster.request(
+            request, self._cluster.deadline(), lambda response: _having(response, member)
+        )
 
     def _change_group(self, verb: str, *parts: str, **content: object) -> Call[Json]:
-        request = Request(verb, _path("groups", *parts), body=encode_json(content) if content else b"", repeat="counts_once")
-        deadline, headers = self._cluster.deadline(), {"Shoal-Idempotency-Key": f"{secrets.token_hex(8)}:{time.time_ns() // 1000}"}
+        request = Request(
+            verb,
+            _path("groups", *parts),
+            body=encode_json(content) if content else b"",
+            repeat="counts_once",
+        )
+        deadline, headers = (
+            self._cluster.deadline(),
+            {"Shoal-Idempotency-Key": f"{secrets.token_hex(8)}:{time.time_ns() // 1000}"},
+        )
 
         def read(response: Json) -> Json:
             return response if request.is_without_result else _having(response, "id")
 
         try:
-            return (yield from self._cluster.request(replace(request, headers=headers), deadline, read))
+            return (
+                yield from self._cluster.request(replace(request, headers=headers), deadline, read)
+            )
         except ShoalError as error:
             if error.code != "idempotency_key_refused":
                 raise
@@ -105,11 +141,25 @@ class _Listing(Pages[Json]):
     """Pages whose rows are in `member`, and whose size the node chooses."""
 
     def __init__(self, cluster: Cluster, first: Request, member: str) -> None:
-        super().__init__(cluster, lambda paging: replace(first, parameters={**first.parameters, "cursor": paging["cursor"]}), dict, None, None)
+        super().__init__(
+            cluster,
+            lambda paging: replace(
+                first, parameters={**first.parameters, "cursor": paging["cursor"]}
+            ),
+            dict,
+            None,
+            None,
+        )
         self.member = member
 
     def _read(self, page: Json) -> Page[Json]:
-        return Page(each(_having(page, self.member)[self.member], self.read_row), page.get("cursor"), True, None, 0)
+        return Page(
+            each(_having(page, self.member)[self.member], self.read_row),
+            page.get("cursor"),
+            True,
+            None,
+            0,
+        )
 
 
 def _having(response: Json, member: str) -> Json:

@@ -37,10 +37,21 @@ class Lease:
     A process can stand still between a check of `is_held` and its next write. So pass `fence` with everything that the lock protects.
     """
 
-    def __init__(self, cluster: Cluster, address: Address | str, seconds: float, on_lost: Callable[[], object] | None) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        address: Address | str,
+        seconds: float,
+        on_lost: Callable[[], object] | None,
+    ) -> None:
         #: The fencing token. It is greater than that of every earlier holder.
         self.fence = 0
-        self._cluster, self._path, self._seconds, self._on_lost = cluster, f"data/{Address.path_of(address)}", seconds, on_lost
+        self._cluster, self._path, self._seconds, self._on_lost = (
+            cluster,
+            f"data/{Address.path_of(address)}",
+            seconds,
+            on_lost,
+        )
         #: When the latest successful acquisition or renewal was requested, on the monotonic clock.
         self._since = 0.0
         #: Whether the holder has left its block, or has stopped waiting for the lock.
@@ -78,18 +89,25 @@ class Lease:
             yield from self._release()
 
     def _acquire(self, holder: Any, give_up_at: float) -> Call[None]:
-        request = Request("POST", self._path, body=encode_json({"acquire": holder, "for_s": self._seconds}))
+        request = Request(
+            "POST", self._path, body=encode_json({"acquire": holder, "for_s": self._seconds})
+        )
         while not self._is_left:
             try:
                 self._since = time.monotonic()
-                self.fence = yield from self._cluster.decide(request, self._cluster.deadline(), itemgetter("fence"))
+                self.fence = yield from self._cluster.decide(
+                    request, self._cluster.deadline(), itemgetter("fence")
+                )
                 # A slow response has used up much of the lease.
                 if self._seconds_until(0.5) < 0:
                     self._since = time.monotonic()
                     yield from self._apply({"renew": self.fence})
                 return
             except ShoalError as error:
-                if not (error.code in {"held", "not_held"} or is_retryable(error)) or time.monotonic() >= give_up_at:
+                if (
+                    not (error.code in {"held", "not_held"} or is_retryable(error))
+                    or time.monotonic() >= give_up_at
+                ):
                     raise
             if not self._is_left:
                 pause = min(self._seconds / 10, WAIT_SECONDS_MAX) * random.uniform(0.5, 1.5)
@@ -112,14 +130,24 @@ class Lease:
     def _renew(self, since: float, attempts: Iterator[tuple[int, int]]) -> Call[None]:
         """Tries nodes until the lease that began at `since` is renewed. Concurrent renewals share the numbers and nodes of `attempts`."""
         request = Request("POST", self._path, body=encode_json({"renew": self.fence}))
-        while (seconds := self._seconds_until(HELD_PART)) > 0 and self.is_held and self._since == since:
+        while (
+            (seconds := self._seconds_until(HELD_PART)) > 0
+            and self.is_held
+            and self._since == since
+        ):
             number, node = next(attempts)
             node, requested_at = node % len(self._cluster.urls), time.monotonic()
-            result = yield from self._cluster.attempt(request.again() if number else request, node, seconds, itemgetter("version"))
+            result = yield from self._cluster.attempt(
+                request.again() if number else request, node, seconds, itemgetter("version")
+            )
             if not self.is_held:
                 return
             if not isinstance(result, Failure):
-                self._since, self._obstacle, self._cluster.node = max(self._since, requested_at), "", node
+                self._since, self._obstacle, self._cluster.node = (
+                    max(self._since, requested_at),
+                    "",
+                    node,
+                )
             elif result.error.code == "not_held":
                 self._lose(result.error.detail)
             elif self._since == since:
@@ -138,7 +166,9 @@ class Lease:
     def _lose(self, reason: str) -> None:
         if not self._loss.acquire(blocking=False):
             return
-        self._error = self._error or ShoalError("not_held", f"the lease with fencing token {self.fence} was lost: {reason}")
+        self._error = self._error or ShoalError(
+            "not_held", f"the lease with fencing token {self.fence} was lost: {reason}"
+        )
         if self._on_lost and not self._is_left:
             try:
                 self._on_lost()
@@ -149,5 +179,11 @@ class Lease:
         return self._since + self._seconds * part - time.monotonic()
 
     def _apply(self, operation: Json) -> Call[int]:
-        request = Request("POST", self._path, body=encode_json(operation), lease_seconds=self._seconds)
-        return self._cluster.decide(request, min(self._cluster.deadline(), time.monotonic() + self._seconds), itemgetter("version"))
+        request = Request(
+            "POST", self._path, body=encode_json(operation), lease_seconds=self._seconds
+        )
+        return self._cluster.decide(
+            request,
+            min(self._cluster.deadline(), time.monotonic() + self._seconds),
+            itemgetter("version"),
+        )

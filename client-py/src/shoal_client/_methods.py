@@ -51,7 +51,9 @@ class Methods(Queries, Groups):
     _awaits = False
 
     @method
-    def get_document(self, address: Address | str, *, r: int | None = None, level: Level | None = None) -> Call[Document | None]:
+    def get_document(
+        self, address: Address | str, *, r: int | None = None, level: Level | None = None
+    ) -> Call[Document | None]:
         """Reads a key as plain JSON; `None` if it is absent."""
 
         def read(row: Json) -> Document | None:
@@ -79,7 +81,13 @@ class Methods(Queries, Groups):
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
         operation = Operation({"document": value})
-        return self._change(address, operation, after, {**_expiry(expires_in, expires_at), "w": w, "level": level}, fence)
+        return self._change(
+            address,
+            operation,
+            after,
+            {**_expiry(expires_in, expires_at), "w": w, "level": level},
+            fence,
+        )
 
     @method
     def patch(
@@ -106,10 +114,18 @@ class Methods(Queries, Groups):
         """
         condition = {} if where is None else {"where": where}
         operation = Operation({"patch": encode_patch(changes), **condition})
-        return self._change(address, operation, after, {**_expiry(expires_in, expires_at), "w": w, "level": level}, fence)
+        return self._change(
+            address,
+            operation,
+            after,
+            {**_expiry(expires_in, expires_at), "w": w, "level": level},
+            fence,
+        )
 
     @method
-    def get(self, address: Address | str, *, r: int | None = None, level: Level | None = None) -> Call[Entry]:
+    def get(
+        self, address: Address | str, *, r: int | None = None, level: Level | None = None
+    ) -> Call[Entry]:
         """Reads a key. An absent key is not an error, but an entry that `is_absent`."""
         return self._read(address, self._cluster.deadline(), r, level)
 
@@ -137,11 +153,25 @@ class Methods(Queries, Groups):
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
         if conflict is not None:
-            seen = after or ((yield from self._read_before_write(address, deadline, w, level)) if conflict == "siblings" else seen)
+            seen = after or (
+                (yield from self._read_before_write(address, deadline, w, level))
+                if conflict == "siblings"
+                else seen
+            )
         if after and expires_in is None and expires_at is None:
             expires_at = after.expires_at
-        request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w, "level": level})
-        return (yield from self._cluster.write(_with_terms(request, after if conflict is None else None, fence), deadline))
+        request = _put(
+            address,
+            value,
+            seen,
+            content_type,
+            {**_expiry(expires_in, expires_at), "w": w, "level": level},
+        )
+        return (
+            yield from self._cluster.write(
+                _with_terms(request, after if conflict is None else None, fence), deadline
+            )
+        )
 
     @method
     def update(
@@ -165,14 +195,35 @@ class Methods(Queries, Groups):
         may_be_weak = conflict == "siblings" or not is_consistent and w is not None
         while True:
             seen = yield from (
-                self._read_before_write(address, deadline, w, level) if may_be_weak else self._read(address, deadline, None, level)
+                self._read_before_write(address, deadline, w, level)
+                if may_be_weak
+                else self._read(address, deadline, None, level)
             )
             replaced = Entry([]) if is_consistent else seen
-            parameters = {**_expiry(expires_in, seen.expires_at if expires_in is None else None), "w": w, "level": level}
-            types = [value["content_type"] for one in seen.documents for value in one.get("values", []) if "content_type" in value]
-            request = _put(address, merge(seen.siblings), replaced, types[-1] if types else "application/octet-stream", parameters)
+            parameters = {
+                **_expiry(expires_in, seen.expires_at if expires_in is None else None),
+                "w": w,
+                "level": level,
+            }
+            types = [
+                value["content_type"]
+                for one in seen.documents
+                for value in one.get("values", [])
+                if "content_type" in value
+            ]
+            request = _put(
+                address,
+                merge(seen.siblings),
+                replaced,
+                types[-1] if types else "application/octet-stream",
+                parameters,
+            )
             try:
-                return (yield from self._cluster.write(_with_terms(request, seen if is_consistent else None), deadline))
+                return (
+                    yield from self._cluster.write(
+                        _with_terms(request, seen if is_consistent else None), deadline
+                    )
+                )
             except ShoalError as error:
                 if error.code not in CHANGED or time.monotonic() + UPDATE_PAUSE_SECONDS >= deadline:
                     raise
@@ -195,9 +246,18 @@ class Methods(Queries, Groups):
         return self._change(address, Operation.delete(), after, {"w": w, "level": level}, fence)
 
     @method
-    def create(self, address: Address | str, value: Any, *, expires_in: int | None = None, expires_at: float | None = None) -> Call[int]:
+    def create(
+        self,
+        address: Address | str,
+        value: Any,
+        *,
+        expires_in: int | None = None,
+        expires_at: float | None = None,
+    ) -> Call[int]:
         """Writes a JSON value into an absent key of a consistent keyspace, or raises `exists`. Returns its version."""
-        return self._decide(address, {"put": value}, "version", _expiry(expires_in, expires_at), if_absent=True)
+        return self._decide(
+            address, {"put": value}, "version", _expiry(expires_in, expires_at), if_absent=True
+        )
 
     @method
     def replace(
@@ -211,11 +271,23 @@ class Methods(Queries, Groups):
         fence: int | None = None,
     ) -> Call[int]:
         """Writes a JSON value if the key still has `version`, or raises `changed` or `absent`. Returns the new version."""
-        return self._decide(address, {"put": value, "if_version": version}, "version", _expiry(expires_in, expires_at), fence=fence)
+        return self._decide(
+            address,
+            {"put": value, "if_version": version},
+            "version",
+            _expiry(expires_in, expires_at),
+            fence=fence,
+        )
 
     @method
     def add(
-        self, address: Address | str, by: int, *, least: int | None = None, most: int | None = None, fence: int | None = None
+        self,
+        address: Address | str,
+        by: int,
+        *,
+        least: int | None = None,
+        most: int | None = None,
+        fence: int | None = None,
     ) -> Call[int]:
         """Adds to a number in a consistent keyspace, or raises `too_little` or `too_much`. Returns the result."""
         return self._decide(address, {"add": by}, "value", least=least, most=most, fence=fence)
@@ -227,7 +299,9 @@ class Methods(Queries, Groups):
         return range(first, first + count)
 
     @method
-    def commit(self, actions: Sequence[Json], *, idempotency_key: str | None = None) -> Call[list[ActionResult]]:
+    def commit(
+        self, actions: Sequence[Json], *, idempotency_key: str | None = None
+    ) -> Call[list[ActionResult]]:
         """Applies up to 100 actions on different keys of consistent keyspaces, all or none. Returns their results in order.
 
         An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}` (docs/guides/transactions.md). Its `expires_at` is in seconds.
@@ -253,7 +327,9 @@ class Methods(Queries, Groups):
         level: Level | None = None,
     ) -> Call[Written]:
         """Applies an operation. It counts once, however often the client has to send it, unless the result says `at_least_once`."""
-        request = _post(address, operation, {"expires_in": expires_in, "w": w, "level": level, "quorum": quorum})
+        request = _post(
+            address, operation, {"expires_in": expires_in, "w": w, "level": level, "quorum": quorum}
+        )
         deadline = yield from self._wait_for_key(address)
         return (yield from self._cluster.write(request, deadline))
 
@@ -263,37 +339,69 @@ class Methods(Queries, Groups):
         return self._cluster.send(write, self._cluster.deadline(), may_be_stored=True)
 
     @method
-    def get_many(self, addresses: Sequence[Address | str], *, level: Level | None = None) -> Call[list[Entry | ShoalError]]:
+    def get_many(
+        self, addresses: Sequence[Address | str], *, level: Level | None = None
+    ) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
-        items = [{"at": at, "get": True, **self._cluster.regions.own_write(at, "context")} for at in map(Address.path_of, addresses)]
-        return send_batch(self._cluster, items, "reads", lambda one: Entry.of_response(one.get("record", one)), {"level": level})
+        items = [
+            {"at": at, "get": True, **self._cluster.regions.own_write(at, "context")}
+            for at in map(Address.path_of, addresses)
+        ]
+        return send_batch(
+            self._cluster,
+            items,
+            "reads",
+            lambda one: Entry.of_response(one.get("record", one)),
+            {"level": level},
+        )
 
     @method
     def apply_many(
-        self, operations: Sequence[tuple[Address | str, Operation]], *, w: int | None = None, level: Level | None = None
+        self,
+        operations: Sequence[tuple[Address | str, Operation]],
+        *,
+        w: int | None = None,
+        level: Level | None = None,
     ) -> Call[list[Written | ShoalError]]:
         """Applies up to 1,000 independent operations with one request. Returns an acknowledgement or an error for each.
 
         They have no session, so the request is not repeated once it may be stored.
         """
-        items = [{"at": Address.path_of(address), **operation._members()} for address, operation in operations]
+        items = [
+            {"at": Address.path_of(address), **operation._members()}
+            for address, operation in operations
+        ]
         deadline = self._cluster.deadline()
-        results = yield from send_batch(self._cluster, items, "counts_again", _written, {"w": w, "level": level})
+        results = yield from send_batch(
+            self._cluster, items, "counts_again", _written, {"w": w, "level": level}
+        )
         for at, result in enumerate(results):
             if isinstance(result, Written) and result.version is not None:
                 # The write is stored, also if the size of its majority cannot be fetched.
                 with suppress(ShoalError):
-                    results[at] = Written.decided(result.version, (yield from self._cluster.settings_of(items[at]["at"], deadline))["n"])
+                    results[at] = Written.decided(
+                        result.version,
+                        (yield from self._cluster.settings_of(items[at]["at"], deadline))["n"],
+                    )
         return results
 
     @method
     def keyspaces(self) -> Call[list[Keyspace]]:
         """Lists the keyspaces."""
-        return self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline(), lambda listed: each(listed, Keyspace.of))
+        return self._cluster.request(
+            Request("GET", "keyspaces"),
+            self._cluster.deadline(),
+            lambda listed: each(listed, Keyspace.of),
+        )
 
     @method
     def collections(
-        self, keyspace: str, *, below: str | None = None, prefix: str | None = None, level: Level | None = None
+        self,
+        keyspace: str,
+        *,
+        below: str | None = None,
+        prefix: str | None = None,
+        level: Level | None = None,
     ) -> Call[list[CollectionSize]]:
         """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content.
 
@@ -303,12 +411,20 @@ class Methods(Queries, Groups):
         parameters: Json = {"below": below, "prefix": prefix, "level": level, "limit": 1000}
 
         def read(page: Json) -> tuple[list[CollectionSize], bool, str | None]:
-            return each(page["collections"], CollectionSize.of), page["complete"], page.get("cursor")
+            return (
+                each(page["collections"], CollectionSize.of),
+                page["complete"],
+                page.get("cursor"),
+            )
 
         sizes, weak = [], False
         while parameters.get("cursor", True):
-            request = Request("GET", f"keyspaces/{name}/collections", parameters, first_address=f"{name}/")
-            more, is_complete, parameters["cursor"] = yield from self._cluster.request(request, self._cluster.deadline(), read)
+            request = Request(
+                "GET", f"keyspaces/{name}/collections", parameters, first_address=f"{name}/"
+            )
+            more, is_complete, parameters["cursor"] = yield from self._cluster.request(
+                request, self._cluster.deadline(), read
+            )
             sizes += more
             weak |= not is_complete
         return [replace(size, weak=weak) for size in sizes]
@@ -338,16 +454,35 @@ class Methods(Queries, Groups):
             if not page.complete:
                 raise ShoalError("limit", "a row is too large to be read")
             count += len(page.rows)
-            keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in page.rows]
-            yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys], w, level)
+            keys = (
+                []
+                if dry_run
+                else [
+                    Address(keyspace, *filter(None, (entry.collection, entry.key)))
+                    for entry in page.rows
+                ]
+            )
+            yield from self._delete_all(
+                [{"at": Address.path_of(key), **Operation.delete().document} for key in keys],
+                w,
+                level,
+            )
         return count
 
-    def _delete_all(self, items: list[Json], w: int | None, level: Level | None = None) -> Call[None]:
+    def _delete_all(
+        self, items: list[Json], w: int | None, level: Level | None = None
+    ) -> Call[None]:
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
-            results = yield from send_batch(self._cluster, items, "counts_again", _written, {"w": w, "level": level})
-            refused = [(item, result) for item, result in zip(items, results) if isinstance(result, ShoalError)]
+            results = yield from send_batch(
+                self._cluster, items, "counts_again", _written, {"w": w, "level": level}
+            )
+            refused = [
+                (item, result)
+                for item, result in zip(items, results)
+                if isinstance(result, ShoalError)
+            ]
             if len(refused) < len(items):
                 deadline = self._cluster.deadline()
             for _, error in refused:
@@ -358,7 +493,15 @@ class Methods(Queries, Groups):
                 yield Sleep(PAUSE_MAX_SECONDS)
 
     @method
-    def create_keyspace(self, /, name: str, *, conflict: Conflict | None = None, consistent: bool = False, **settings: Any) -> Call[None]:
+    def create_keyspace(
+        self,
+        /,
+        name: str,
+        *,
+        conflict: Conflict | None = None,
+        consistent: bool = False,
+        **settings: Any,
+    ) -> Call[None]:
         """Creates a keyspace, or raises `keyspace_exists`. It needs either `conflict` or `consistent=True`.
 
         The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max`, `no_dictionary`, `regions`, `confined`, `area` and `level`.
@@ -378,52 +521,110 @@ class Methods(Queries, Groups):
         return deadline
 
     def _change(
-        self, address: Address | str, operation: Operation, after: Entry | Document | None, parameters: Json, fence: int | None
+        self,
+        address: Address | str,
+        operation: Operation,
+        after: Entry | Document | None,
+        parameters: Json,
+        fence: int | None,
     ) -> Call[Written]:
         """Applies an operation after a read: with its context, or in a consistent keyspace with its version."""
         check_after(after)
         deadline = yield from self._wait_for_key(address)
         if after and (yield from self._conflict_at(address, deadline)) is not None:
             operation, after = operation.after(after), None
-        elif after and "document" in operation.document and parameters["expires_in"] is None and parameters["expires_at"] is None:
+        elif (
+            after
+            and "document" in operation.document
+            and parameters["expires_in"] is None
+            and parameters["expires_at"] is None
+        ):
             parameters |= _expiry(None, after.expires_at)
-        return (yield from self._cluster.write(_with_terms(_post(address, operation, parameters), after, fence), deadline))
+        return (
+            yield from self._cluster.write(
+                _with_terms(_post(address, operation, parameters), after, fence), deadline
+            )
+        )
 
     def _conflict_at(self, address: Address | str, deadline: float) -> Call[Conflict | None]:
         """Returns the conflict mode; `None` in a consistent keyspace."""
-        return (yield from self._cluster.settings_of(Address.path_of(address), deadline)).get("conflict")
+        return (yield from self._cluster.settings_of(Address.path_of(address), deadline)).get(
+            "conflict"
+        )
 
-    def _decide(self, address: Address | str, operation: Json, wanted: str, parameters: Json | None = None, **optional: Any) -> Call[int]:
+    def _decide(
+        self,
+        address: Address | str,
+        operation: Json,
+        wanted: str,
+        parameters: Json | None = None,
+        **optional: Any,
+    ) -> Call[int]:
         """Applies an operation to a consistent key, and returns one member of the response."""
-        operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
-        return self._cluster.decide(_post(address, Operation(operation), parameters or {}), self._cluster.deadline(), itemgetter(wanted))
+        operation = {
+            **operation,
+            **{name: value for name, value in optional.items() if value is not None},
+        }
+        return self._cluster.decide(
+            _post(address, Operation(operation), parameters or {}),
+            self._cluster.deadline(),
+            itemgetter(wanted),
+        )
 
-    def _read(self, address: Address | str, deadline: float, r: int | None = None, level: Level | None = None) -> Call[Entry]:
-        return self._cluster.request(self._get(address, {"r": r, "level": level}), deadline, Entry.of_response)
+    def _read(
+        self,
+        address: Address | str,
+        deadline: float,
+        r: int | None = None,
+        level: Level | None = None,
+    ) -> Call[Entry]:
+        return self._cluster.request(
+            self._get(address, {"r": r, "level": level}), deadline, Entry.of_response
+        )
 
-    def _read_before_write(self, address: Address | str, deadline: float, w: int | None, level: Level | None = None) -> Call[Entry]:
+    def _read_before_write(
+        self, address: Address | str, deadline: float, w: int | None, level: Level | None = None
+    ) -> Call[Entry]:
         """A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time."""
         settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
         usual = settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]
-        is_relaxed = settings.get("quorum") == "sloppy" or (w or settings["w"]) == 1 or (w or usual) < usual
-        request = replace(self._get(address, {"level": level}), can_fall_back=is_relaxed, is_for_write=True)
+        is_relaxed = (
+            settings.get("quorum") == "sloppy" or (w or settings["w"]) == 1 or (w or usual) < usual
+        )
+        request = replace(
+            self._get(address, {"level": level}), can_fall_back=is_relaxed, is_for_write=True
+        )
         try:
             until = (time.monotonic() + deadline) / 2 if is_relaxed else deadline
             return (yield from self._cluster.request(request, until, Entry.of_response))
         except ShoalError as error:
             # After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
-            if not (is_relaxed and is_retryable(error) or error.code == "stale" and settings.get("conflict") == "siblings"):
+            if not (
+                is_relaxed
+                and is_retryable(error)
+                or error.code == "stale"
+                and settings.get("conflict") == "siblings"
+            ):
                 raise
-        request = Request("GET", request.path, {"r": 1 if is_relaxed else None, "level": level}, is_for_write=True)
+        request = Request(
+            "GET", request.path, {"r": 1 if is_relaxed else None, "level": level}, is_for_write=True
+        )
         return (yield from self._cluster.request(request, deadline, Entry.of_response))
 
     def _get(self, address: Address | str, parameters: Json) -> Request:
         """Returns a read that includes this client's latest write, in any region."""
         path = Address.path_of(address)
-        return Request("GET", f"data/{path}", parameters, self._cluster.regions.own_write(path, "Shoal-Context"))
+        return Request(
+            "GET",
+            f"data/{path}",
+            parameters,
+            self._cluster.regions.own_write(path, "Shoal-Context"),
+        )
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
-        request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
+        request = Request(
+            verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again"
+        )
         yield from self._cluster.request(request, self._cluster.deadline(), Keyspace.of)
         self._cluster.settings[name] = (0, {})
         self._cluster.regions.drop(name)
@@ -431,26 +632,44 @@ class Methods(Queries, Groups):
 
 def _written(response: Json) -> Written:
     """Reads the response to a write in a batch. That of a consistent keyspace does not count its acks, so this assumes the fewest."""
-    return Written.decided(response["version"], 1) if "version" in response else Written.of(response)
+    return (
+        Written.decided(response["version"], 1) if "version" in response else Written.of(response)
+    )
 
 
 def _expiry(expires_in: int | None, expires_at: float | None) -> Json:
-    return {"expires_in": expires_in, "expires_at": None if expires_at is None else f"{expires_at * 1000:.0f}"}
+    return {
+        "expires_in": expires_in,
+        "expires_at": None if expires_at is None else f"{expires_at * 1000:.0f}",
+    }
 
 
 def _post(address: Address | str, operation: Operation, parameters: Json) -> Request:
-    return Request("POST", f"data/{Address.path_of(address)}", parameters, body=encode_json(operation._members()))
+    return Request(
+        "POST",
+        f"data/{Address.path_of(address)}",
+        parameters,
+        body=encode_json(operation._members()),
+    )
 
 
-def _with_terms(request: Request, unchanged: Entry | Document | None, fence: int | None = None) -> Request:
+def _with_terms(
+    request: Request, unchanged: Entry | Document | None, fence: int | None = None
+) -> Request:
     """Adds the conditions that a key is still as it was read, and has seen no greater fencing token."""
     headers = {"Shoal-Fence": str(fence)} if fence is not None else {}
     if unchanged:
-        headers |= {"If-None-Match": "*"} if unchanged.version is None else {"If-Match": f'"{unchanged.version}"'}
+        headers |= (
+            {"If-None-Match": "*"}
+            if unchanged.version is None
+            else {"If-Match": f'"{unchanged.version}"'}
+        )
     return replace(request, headers={**request.headers, **headers})
 
 
-def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Json) -> Request:
+def _put(
+    address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Json
+) -> Request:
     if not isinstance(value, (bytes, bytearray, memoryview)):
         return _post(address, Operation({"put": value, "context": seen.context}), parameters)
     headers = {"Content-Type": content_type, "Shoal-Context": seen.context}

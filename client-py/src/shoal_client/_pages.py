@@ -38,16 +38,29 @@ class Pages(Generic[T]):
     """The rest of a scan or a query. `request` gets the `limit` and `cursor` of a page, and `read_row` each row."""
 
     def __init__(
-        self, cluster: Cluster, request: Callable[[Json], Request], read_row: Callable[[Json], T], limit: int | None, cursor: str | None
+        self,
+        cluster: Cluster,
+        request: Callable[[Json], Request],
+        read_row: Callable[[Json], T],
+        limit: int | None,
+        cursor: str | None,
     ) -> None:
         if limit is not None and (not isinstance(limit, int) or limit < 1):
             raise ShoalError("config", f"invalid limit {limit!r}: it must be a positive integer")
-        self.cluster, self.request, self.read_row, self.rows_left, self.cursor = cluster, request, read_row, limit, cursor or None
+        self.cluster, self.request, self.read_row, self.rows_left, self.cursor = (
+            cluster,
+            request,
+            read_row,
+            limit,
+            cursor or None,
+        )
         self.has_more = True
 
     def next(self, rows_max: int = PAGE_ROWS) -> Call[Page[T]]:
         """Returns the next response."""
-        request = self.request({"limit": min(self.rows_left or rows_max, rows_max), "cursor": self.cursor})
+        request = self.request(
+            {"limit": min(self.rows_left or rows_max, rows_max), "cursor": self.cursor}
+        )
         page = yield from self.cluster.request(request, self.cluster.deadline(), self._read)
         if self.rows_left is not None:
             self.rows_left -= len(page.rows)
@@ -61,11 +74,19 @@ class Pages(Generic[T]):
         while self.has_more and time.monotonic() < deadline:
             pages.append((yield from self.next()))
         rows = [row for page in pages for row in page.rows]
-        return Page(rows, self.cursor, all(page.complete for page in pages), pages[0].index, sum(page.examined for page in pages))
+        return Page(
+            rows,
+            self.cursor,
+            all(page.complete for page in pages),
+            pages[0].index,
+            sum(page.examined for page in pages),
+        )
 
     def _read(self, page: Json) -> Page[T]:
         rows = each(page["rows"], self.read_row)
-        return Page(rows, page.get("cursor"), page["complete"], page.get("index"), page.get("examined", 0))
+        return Page(
+            rows, page.get("cursor"), page["complete"], page.get("index"), page.get("examined", 0)
+        )
 
 
 def key_range(prefix: str | None, from_: str | None, to: str | None) -> Json:
@@ -78,10 +99,19 @@ def key_range(prefix: str | None, from_: str | None, to: str | None) -> Json:
 
 def scanning(address: Address | str, below: bool, **options: Any) -> Callable[[Json], Request]:
     """Returns the function that makes the requests of a scan."""
-    return lambda paging: Request("GET", f"data/{Address.path_of(address)}/", {"below": below or None, **options, **paging})
+    return lambda paging: Request(
+        "GET", f"data/{Address.path_of(address)}/", {"below": below or None, **options, **paging}
+    )
 
 
-def querying(address: Address | str, below: bool, level: object = None, **options: Any) -> Callable[[Json], Request]:
+def querying(
+    address: Address | str, below: bool, level: object = None, **options: Any
+) -> Callable[[Json], Request]:
     """Returns the function that makes the requests of a query."""
     parameters = {"below": below or None, "level": level}
-    return lambda paging: Request("POST", f"query/{Address.path_of(address)}", parameters, body=encode_json({**options, **paging}))
+    return lambda paging: Request(
+        "POST",
+        f"query/{Address.path_of(address)}",
+        parameters,
+        body=encode_json({**options, **paging}),
+    )

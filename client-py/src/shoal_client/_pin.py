@@ -25,8 +25,14 @@ PORT_DEFAULT = 7400
 def parse_cluster_url(url: str) -> tuple[list[str], PinnedCa]:
     """Returns the HTTPS URLs of the nodes and their CA, or raises `config`."""
     if not (parts := re.fullmatch(r"shoal://([^/?]+)/?\?ca=sha256:([0-9a-fA-F]{64})", url.strip())):
-        raise ShoalError("config", f"invalid URL {url!r}: `shoal connect-info` prints one of the form shoal://HOST:PORT/?ca=sha256:...")
-    hosts = [host if re.search(r":\d+$", host) else f"{host}:{PORT_DEFAULT}" for host in parts[1].split(",")]
+        raise ShoalError(
+            "config",
+            f"invalid URL {url!r}: `shoal connect-info` prints one of the form shoal://HOST:PORT/?ca=sha256:...",
+        )
+    hosts = [
+        host if re.search(r":\d+$", host) else f"{host}:{PORT_DEFAULT}"
+        for host in parts[1].split(",")
+    ]
     return [f"https://{host}" for host in hosts], PinnedCa(bytes.fromhex(parts[2]))
 
 
@@ -44,14 +50,27 @@ class PinnedCa:
         """Gets the CA from the node that `request` is for, or raises `httpx.ConnectError`. This blocks."""
         unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
-        address, seconds = (request.url.host, request.url.port or 443), request.extensions["timeout"]["connect"]
+        address, seconds = (
+            (request.url.host, request.url.port or 443),
+            request.extensions["timeout"]["connect"],
+        )
         try:
-            with socket.create_connection(address, seconds) as plain, unverified.wrap_socket(plain, server_hostname=NODE_NAME) as tls:
-                pinned = [certificate for certificate in _chain(tls) if hashlib.sha256(certificate).digest() == self.digest]
+            with (
+                socket.create_connection(address, seconds) as plain,
+                unverified.wrap_socket(plain, server_hostname=NODE_NAME) as tls,
+            ):
+                pinned = [
+                    certificate
+                    for certificate in _chain(tls)
+                    if hashlib.sha256(certificate).digest() == self.digest
+                ]
         except (OSError, UnicodeError) as error:
             raise httpx.ConnectError(str(error), request=request) from error
         if not pinned:
-            raise httpx.ConnectError("CERTIFICATE_VERIFY_FAILED: the pinned CA is not in the node's chain", request=request)
+            raise httpx.ConnectError(
+                "CERTIFICATE_VERIFY_FAILED: the pinned CA is not in the node's chain",
+                request=request,
+            )
         self.context.load_verify_locations(cadata=pinned[0])
         self.is_fetched = True
 

@@ -44,7 +44,9 @@ class Queries:
         Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the `cursor` of a page, they follow that page.
         `below` includes the collections below the named one: `site:1:ada` for `site:1` (docs/guides/subtrees.md).
         """
-        request = scanning(address, below, level=level, reverse=reverse, **key_range(prefix, from_, to))
+        request = scanning(
+            address, below, level=level, reverse=reverse, **key_range(prefix, from_, to)
+        )
         return Pages(self._cluster, request, Entry.of_response, limit, cursor)
 
     @method
@@ -62,7 +64,9 @@ class Queries:
         level: Level | None = None,
     ) -> Call[Page[Entry]]:
         """Returns the entries of `scan` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
-        request = scanning(address, below, level=level, reverse=reverse, **key_range(prefix, from_, to))
+        request = scanning(
+            address, below, level=level, reverse=reverse, **key_range(prefix, from_, to)
+        )
         return Pages(self._cluster, request, Entry.of_response, limit, cursor).fill()
 
     @generator
@@ -92,7 +96,15 @@ class Queries:
 
         Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many rows to sort.
         """
-        request = querying(address, below, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        request = querying(
+            address,
+            below,
+            level=level,
+            where=where,
+            order=order,
+            reverse=reverse,
+            **key_range(prefix, from_, to),
+        )
         return Pages(self._cluster, request, Document.of, limit, cursor)
 
     @method
@@ -112,7 +124,15 @@ class Queries:
         level: Level | None = None,
     ) -> Call[Page[Document]]:
         """Returns the rows of `find` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
-        request = querying(address, below, level=level, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        request = querying(
+            address,
+            below,
+            level=level,
+            where=where,
+            order=order,
+            reverse=reverse,
+            **key_range(prefix, from_, to),
+        )
         return Pages(self._cluster, request, Document.of, limit, cursor).fill()
 
     @generator
@@ -134,7 +154,16 @@ class Queries:
     ) -> Pages[Projection]:
         """Yields only some fields of the rows of `find`. `fields` is a path or up to 32, such as `["title", "customer.city"]`."""
         keys = key_range(prefix, from_, to)
-        request = querying(address, below, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
+        request = querying(
+            address,
+            below,
+            level=level,
+            select=fields or [],
+            where=where,
+            order=order,
+            reverse=reverse,
+            **keys,
+        )
         return Pages(self._cluster, request, Projection.of, limit, cursor)
 
     @method
@@ -156,7 +185,16 @@ class Queries:
     ) -> Call[Page[Projection]]:
         """Returns the rows of `select` with a cursor, as `find_page` does."""
         keys = key_range(prefix, from_, to)
-        request = querying(address, below, level=level, select=fields or [], where=where, order=order, reverse=reverse, **keys)
+        request = querying(
+            address,
+            below,
+            level=level,
+            select=fields or [],
+            where=where,
+            order=order,
+            reverse=reverse,
+            **keys,
+        )
         return Pages(self._cluster, request, Projection.of, limit, cursor).fill()
 
     @method
@@ -172,7 +210,11 @@ class Queries:
         level: Level | None = None,
     ) -> Call[int]:
         """Returns the number of rows that `find` would yield. The nodes read them, so its time grows with their number."""
-        return (yield from self._aggregate(address, below, level=level, where=where, **key_range(prefix, from_, to))).count
+        return (
+            yield from self._aggregate(
+                address, below, level=level, where=where, **key_range(prefix, from_, to)
+            )
+        ).count
 
     @method
     def aggregate(
@@ -194,11 +236,26 @@ class Queries:
         Each element of an array counts, and of concurrent values only the one that is shown. Raises `limit` if a sum has over 400 digits
         on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
         """
-        return self._aggregate(address, below, level=level, sum=sum, min=min, max=max, where=where, **key_range(prefix, from_, to))
+        return self._aggregate(
+            address,
+            below,
+            level=level,
+            sum=sum,
+            min=min,
+            max=max,
+            where=where,
+            **key_range(prefix, from_, to),
+        )
 
     @method
     def create_index(
-        self, address: Address | str, paths: str | Sequence[str], *, name: str | None = None, across: bool = False, wait: bool = False
+        self,
+        address: Address | str,
+        paths: str | Sequence[str],
+        *,
+        name: str | None = None,
+        across: bool = False,
+        wait: bool = False,
     ) -> Call[Index]:
         """Creates an index of one to four fields, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
 
@@ -207,12 +264,18 @@ class Queries:
         `name` is made from the collection and the paths. With `wait` the call returns when the index is built, however long that takes.
         """
         paths = [paths] if isinstance(paths, str) else paths
-        if not isinstance(paths, Sequence) or not paths or not all(isinstance(path, str) for path in paths):
+        if (
+            not isinstance(paths, Sequence)
+            or not paths
+            or not all(isinstance(path, str) for path in paths)
+        ):
             raise ShoalError("config", f"invalid paths {paths!r}: name a field, or list some")
         keyspace, _, collection = map(unquote, Address.path_of(address).partition("/"))
         if name is None:
             name = _default_name(collection, paths, across)
-        definition = encode_json({"paths": paths, "across": across, **({"collection": collection} if collection else {})})
+        definition = encode_json(
+            {"paths": paths, "across": across, **({"collection": collection} if collection else {})}
+        )
         request = Request("PUT", _indexes(keyspace, name), body=definition, repeat="counts_once")
         created = yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
 
@@ -235,25 +298,42 @@ class Queries:
         request = Request("DELETE", _indexes(keyspace, name), repeat="counts_again")
         yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
 
-    def _aggregate(self, address: Address | str, below: bool, **options: object) -> Call[Aggregates]:
-        request = querying(address, below, count=True, **{name: value for name, value in options.items() if value is not None})
+    def _aggregate(
+        self, address: Address | str, below: bool, **options: object
+    ) -> Call[Aggregates]:
+        request = querying(
+            address,
+            below,
+            count=True,
+            **{name: value for name, value in options.items() if value is not None},
+        )
         paging: Json = {}
         total = Aggregates(0, {}, {}, {})
         while paging.get("cursor", True):
             total, paging["cursor"] = yield from self._cluster.request(
-                request(paging), self._cluster.deadline(), lambda page: (with_page(total, page), page.get("cursor"))
+                request(paging),
+                self._cluster.deadline(),
+                lambda page: (with_page(total, page), page.get("cursor")),
             )
         return total
 
     def _list_indexes(self, keyspace: str) -> Call[list[Index]]:
-        return self._cluster.request(Request("GET", _indexes(keyspace)), self._cluster.deadline(), lambda listed: each(listed, Index.of))
+        return self._cluster.request(
+            Request("GET", _indexes(keyspace)),
+            self._cluster.deadline(),
+            lambda listed: each(listed, Index.of),
+        )
 
 
 def _default_name(collection: str, paths: Sequence[str], across: bool) -> str:
     """Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what does not fit into a name."""
     name = "-".join(filter(None, [collection, *paths, "across" if across else ""]))
     valid = re.sub(r"[^A-Za-z0-9_.-]", "", name)[:55]
-    return name if valid == name else f"{valid}_{zlib.crc32((collection + name).encode(errors='replace')):08x}"
+    return (
+        name
+        if valid == name
+        else f"{valid}_{zlib.crc32((collection + name).encode(errors='replace')):08x}"
+    )
 
 
 def _indexes(keyspace: str, *name: str) -> str:

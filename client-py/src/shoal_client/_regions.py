@@ -77,7 +77,9 @@ class Regions:
         """Orders the regions that were measured. Without failover, a new one comes last."""
         measured = self.measured.copy()
         least = min((seconds for _, seconds in measured.values()), default=0)
-        nodes = sorted(measured, key=lambda node: (max(measured[node][1], least + MARGIN_SECONDS), node))
+        nodes = sorted(
+            measured, key=lambda node: (max(measured[node][1], least + MARGIN_SECONDS), node)
+        )
         kept = [region for region in self.ranking if region == self.preferred or not self.failover]
         self.ranking = dict.fromkeys(filter(None, [*kept, *map(self.of, nodes)]))
 
@@ -86,12 +88,20 @@ class Regions:
         area, ranking = settings.get("regions", []), [*self.ranking]
         allowed = area if settings.get("confined") else []
         if not self.failover and not settings.get("consistent"):
-            if self.preferred and len(self.measured) == len(nodes) and not self.reaches([self.preferred]):
-                raise ShoalError("config", f"none of the client's URLs leads to the region {self.preferred}")
+            if (
+                self.preferred
+                and len(self.measured) == len(nodes)
+                and not self.reaches([self.preferred])
+            ):
+                raise ShoalError(
+                    "config", f"none of the client's URLs leads to the region {self.preferred}"
+                )
             allowed = [region for region in ranking if region in area][:1] or allowed
         if not (usable := [node for node in nodes if not allowed or self.of(node) in allowed]):
             code = "wrong_region" if len(self.measured) == len(nodes) else "connect"
-            raise ShoalError(code, f"none of the client's URLs leads to a node in {' or '.join(allowed)}")
+            raise ShoalError(
+                code, f"none of the client's URLs leads to a node in {' or '.join(allowed)}"
+            )
 
         def cost(node: int) -> tuple[float, ...]:
             region = self.of(node)
@@ -118,7 +128,9 @@ class Regions:
         if response.get("code") in ("context_lost", "context_invalid", "context_mismatch"):
             with self.lock:
                 self.written.pop(address, None)
-        elif self.are_named and is_write and response.get("fallbacks") == 0 and "context" in response:
+        elif (
+            self.are_named and is_write and response.get("fallbacks") == 0 and "context" in response
+        ):
             with self.lock:
                 if (earlier := self.written.pop(address, None)) and region not in earlier.regions:
                     self._forget(address, earlier)
@@ -146,12 +158,20 @@ class Regions:
     def confirm(self, keyspaces: set[str]) -> None:
         """Notes that all regions have responded, so old writes have crossed."""
         with self.lock:
-            self.forgotten = {key: until for key, until in self.forgotten.items() if key[0] not in keyspaces or time.monotonic() < until}
+            self.forgotten = {
+                key: until
+                for key, until in self.forgotten.items()
+                if key[0] not in keyspaces or time.monotonic() < until
+            }
 
     def waive(self, keyspaces: set[str], region: str) -> None:
         """Lets reads go on with what a region has, because the application gets `stale`."""
         with self.lock:
-            self.forgotten = {key: until for key, until in self.forgotten.items() if key[0] not in keyspaces or region in key[1]}
+            self.forgotten = {
+                key: until
+                for key, until in self.forgotten.items()
+                if key[0] not in keyspaces or region in key[1]
+            }
             for address, own in self.written.items():
                 if address.split("/")[0] in keyspaces:
                     own.regions.add(region)
@@ -159,8 +179,12 @@ class Regions:
     def drop(self, keyspace: str) -> None:
         """Drops the writes to a keyspace that is gone."""
         with self.lock:
-            self.forgotten = {key: until for key, until in self.forgotten.items() if key[0] != keyspace}
-            self.written = OrderedDict(item for item in self.written.items() if not item[0].startswith(f"{keyspace}/"))
+            self.forgotten = {
+                key: until for key, until in self.forgotten.items() if key[0] != keyspace
+            }
+            self.written = OrderedDict(
+                item for item in self.written.items() if not item[0].startswith(f"{keyspace}/")
+            )
 
     def own_write(self, address: str, name: str) -> dict[str, str]:
         """Returns the context of the latest write to a key as the header or member `name`, if there is one."""
@@ -170,7 +194,16 @@ class Regions:
     def missing_in(self, region: str, scope: str, below: bool) -> list[tuple[str, OwnWrite]]:
         """Returns the writes to a keyspace, a collection or (with `below`) a subtree that a region may lack, with their addresses."""
         separators = ("/", "%3A", "%2F") if below else ("/",)
-        now, prefixes = time.monotonic(), tuple(scope.rstrip("/") + separator for separator in separators)
-        if all(other == region or until <= now for other, until in self.written_until.copy().items()):
+        now, prefixes = (
+            time.monotonic(),
+            tuple(scope.rstrip("/") + separator for separator in separators),
+        )
+        if all(
+            other == region or until <= now for other, until in self.written_until.copy().items()
+        ):
             return []
-        return [(at, own) for at, own in self.written.copy().items() if region not in own.regions and now < own.until and at.startswith(prefixes)]
+        return [
+            (at, own)
+            for at, own in self.written.copy().items()
+            if region not in own.regions and now < own.until and at.startswith(prefixes)
+        ]

@@ -73,7 +73,12 @@ class Run:
 
         With `new_lifetime` it gets the keyspace's `ttl` instead, or never expires.
         """
-        self._write({"at": address, "put": _copy(value)}, expires_in=expires_in, expires_at=expires_at, fence=fence)
+        self._write(
+            {"at": address, "put": _copy(value)},
+            expires_in=expires_in,
+            expires_at=expires_at,
+            fence=fence,
+        )
         if new_lifetime:
             self._renewed.add(Address.path_of(address))
 
@@ -88,9 +93,23 @@ class Run:
         fence: int | None = None,
     ) -> None:
         """Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`."""
-        self._write({"at": address, "patch": _copy(changes)}, where=_copy(where), expires_in=expires_in, expires_at=expires_at, fence=fence)
+        self._write(
+            {"at": address, "patch": _copy(changes)},
+            where=_copy(where),
+            expires_in=expires_in,
+            expires_at=expires_at,
+            fence=fence,
+        )
 
-    def add(self, address: Address | str, by: int, *, least: int | None = None, most: int | None = None, fence: int | None = None) -> None:
+    def add(
+        self,
+        address: Address | str,
+        by: int,
+        *,
+        least: int | None = None,
+        most: int | None = None,
+        fence: int | None = None,
+    ) -> None:
         """Adds to a whole number. The transaction is `refused` if that leads beyond a bound."""
         self._write({"at": address, "add": by}, least=least, most=most, fence=fence)
 
@@ -102,8 +121,12 @@ class Run:
     def _write(self, action: Json, **optional: Any) -> None:
         path = self._path_of(action["at"])
         if _is_relative(action) and path in self._writes:
-            raise ShoalError("bad_request", f"`{path}` is already written; put the final value instead")
-        self._writes[path] = action | {name: value for name, value in optional.items() if value is not None}
+            raise ShoalError(
+                "bad_request", f"`{path}` is already written; put the final value instead"
+            )
+        self._writes[path] = action | {
+            name: value for name, value in optional.items() if value is not None
+        }
 
     def _path_of(self, address: Address | str) -> str:
         """Returns the path of a key that the function may still use."""
@@ -111,19 +134,35 @@ class Run:
             raise ShoalError("bad_request", "the transaction has ended")
         path = Address.path_of(address)
         if _is_relative(self._writes.get(path, {})):
-            raise ShoalError("bad_request", f"`{path}` cannot be used after an add or a patch; use get and put instead")
+            raise ShoalError(
+                "bad_request",
+                f"`{path}` cannot be used after an add or a patch; use get and put instead",
+            )
         return path
 
     def _read(self, addresses: Sequence[Address | str]) -> Call[list[Any]]:
         # Concurrent reads take turns, because each must check all earlier ones.
         yield from hold(f"run/{id(self)}", self._cluster.deadline())
         wanted = [(self._path_of(action["at"]), action) for action in gets_of(addresses)]
-        unread = {path: action for path, action in wanted if path not in self._reads and path not in self._writes}
-        for (path, action), result in zip(unread.items(), (yield from self._perform([*unread.values()]))):
+        unread = {
+            path: action
+            for path, action in wanted
+            if path not in self._reads and path not in self._writes
+        }
+        for (path, action), result in zip(
+            unread.items(), (yield from self._perform([*unread.values()]))
+        ):
             self._reads[path] = action["at"], entry_of(result)
 
         paths = [self._path_of(action["at"]) for _, action in wanted]
-        return [deepcopy(self._writes[path].get("put") if path in self._writes else self._reads[path][1].value) for path in paths]
+        return [
+            deepcopy(
+                self._writes[path].get("put")
+                if path in self._writes
+                else self._reads[path][1].value
+            )
+            for path in paths
+        ]
 
     def _call(self, function: Callable[[Any], Any]) -> Call[Any]:
         """Calls the function, and commits its writes."""
@@ -133,7 +172,9 @@ class Run:
                 result = yield Await(result)
         finally:
             self._has_returned = True
-        yield from self._perform([self._conditional(path, index) for index, path in enumerate(self._writes)])
+        yield from self._perform(
+            [self._conditional(path, index) for index, path in enumerate(self._writes)]
+        )
         return result
 
     def _conditional(self, path: str, index: int) -> Json:
@@ -144,7 +185,11 @@ class Run:
         _, read = self._reads[path]
         if "add" in action:
             # An addition takes no condition.
-            action = {"at": action["at"], "put": _sum(read, action, index), "fence": action.get("fence")}
+            action = {
+                "at": action["at"],
+                "put": _sum(read, action, index),
+                "fence": action.get("fence"),
+            }
         if "put" in action and "expires_in" not in action and path not in self._renewed:
             action = {"expires_at": read.expires_at, **action}
         return {**action, "if_version": read.version}
@@ -156,11 +201,19 @@ class Run:
         if not actions:
             return []
         named = {Address.path_of(action["at"]) for action in actions}
-        actions += [{"at": at, "check": True, "if_version": read.version} for path, (at, read) in self._reads.items() if path not in named]
+        actions += [
+            {"at": at, "check": True, "if_version": read.version}
+            for path, (at, read) in self._reads.items()
+            if path not in named
+        ]
 
         def is_outdated(unmet: Json) -> bool:
             # `absent` can also be the refusal of a `where`, which another run would get again.
-            return unmet["code"] in ("changed", "exists") or unmet["code"] == "absent" and bool(actions[unmet["index"]].get("if_version"))
+            return (
+                unmet["code"] in ("changed", "exists")
+                or unmet["code"] == "absent"
+                and bool(actions[unmet["index"]].get("if_version"))
+            )
 
         is_commit = self._has_returned
         try:
@@ -196,7 +249,9 @@ class AsyncTransaction(Run):
         return list(await self._run(self._read(addresses)))
 
 
-def transact(begin: Callable[[], Run], function: Callable[[Any], Any], deadline: float) -> Call[Any]:
+def transact(
+    begin: Callable[[], Run], function: Callable[[Any], Any], deadline: float
+) -> Call[Any]:
     """Runs a function until no other writer comes in between. The deadline cuts no commit short, which would make it `unknown`."""
     longest = RERUN_FIRST_SECONDS
     while True:
@@ -213,27 +268,46 @@ def transact(begin: Callable[[], Run], function: Callable[[Any], Any], deadline:
         yield Sleep(pause)
 
 
-def perform(cluster: Cluster, actions: Sequence[Json], callers_key: str | None = None) -> Call[list[Json]]:
+def perform(
+    cluster: Cluster, actions: Sequence[Json], callers_key: str | None = None
+) -> Call[list[Json]]:
     """Sends actions until there is a verdict, and returns the results in the form of the JSON API."""
     actions, deadline = list(actions), cluster.deadline()
     if not (encoded := [_encode(action) for action in actions]):
         return []
-    keyspace = yield from _most_confined(cluster, [action["at"].split("/")[0] for action in encoded], deadline)
+    keyspace = yield from _most_confined(
+        cluster, [action["at"].split("/")[0] for action in encoded], deadline
+    )
     is_write = not all(action.get("get") or action.get("check") for action in encoded)
     idempotency_key = callers_key or f"{secrets.token_hex(8)}:{time.time_ns() // 1000}"
 
     while True:
-        body = encode_json({"actions": encoded, **({"idempotency_key": idempotency_key} if is_write else {})})
-        request = Request("POST", "transaction", body=body, repeat="counts_once" if is_write else "reads", first_address=keyspace)
+        body = encode_json(
+            {"actions": encoded, **({"idempotency_key": idempotency_key} if is_write else {})}
+        )
+        request = Request(
+            "POST",
+            "transaction",
+            body=body,
+            repeat="counts_once" if is_write else "reads",
+            first_address=keyspace,
+        )
         try:
-            return (yield from cluster.request(request, deadline, lambda response: each(response["results"], dict)))
+            return (
+                yield from cluster.request(
+                    request, deadline, lambda response: each(response["results"], dict)
+                )
+            )
         except ShoalError as error:
             if error.code == "unknown" or error.code == "idempotency_key_refused" and callers_key:
                 unknown = UnknownOutcome(error.detail)
                 unknown.problem = {"idempotency_key": idempotency_key}
                 raise unknown from None
             if error.code != "idempotency_key_refused":
-                error.unmet = [{**one, "at": actions[one["index"]]["at"]} for one in error.problem.get("unmet", [])]
+                error.unmet = [
+                    {**one, "at": actions[one["index"]]["at"]}
+                    for one in error.problem.get("unmet", [])
+                ]
                 raise
             idempotency_key = error.problem["idempotency_key"]
 
@@ -252,7 +326,9 @@ def entry_of(result: Json) -> Entry:
 
 def _encode(action: Json) -> Json:
     if not isinstance(action, dict) or not isinstance(action.get("at"), (str, Address)):
-        raise ShoalError("bad_request", "a commit takes a list of dicts, each with an address in `at`")
+        raise ShoalError(
+            "bad_request", "a commit takes a list of dicts, each with an address in `at`"
+        )
     encoded = {name: value for name, value in action.items() if value is not None or name == "put"}
     if action.get("if_version", 0) is None:
         encoded["if_absent"] = True
@@ -270,15 +346,23 @@ def _most_confined(cluster: Cluster, keyspaces: list[str], deadline: float) -> C
             areas[name] = set(settings["regions"])
     smallest = min(areas, key=lambda name: len(areas[name]), default=keyspaces[0])
     if not all(areas[smallest] <= area for area in areas.values()):
-        raise ShoalError("wrong_region", f"the keyspaces {', '.join(areas)} are confined to different regions")
+        raise ShoalError(
+            "wrong_region", f"the keyspaces {', '.join(areas)} are confined to different regions"
+        )
     return smallest
 
 
 def _sum(read: Entry, action: Json, index: int) -> int:
     """Computes an addition as a node does."""
-    by, least, most = action["add"], action.get("least", INTEGERS[0]), action.get("most", INTEGERS[-1])
+    by, least, most = (
+        action["add"],
+        action.get("least", INTEGERS[0]),
+        action.get("most", INTEGERS[-1]),
+    )
     if not all(map(_is_integer, (by, least, most))):
-        raise ShoalError("bad_request", "an addition and its bounds must be whole numbers of 64 bits")
+        raise ShoalError(
+            "bad_request", "an addition and its bounds must be whole numbers of 64 bits"
+        )
 
     value = 0 if read.is_absent else read.value
     if not _is_integer(value):
@@ -290,7 +374,9 @@ def _sum(read: Entry, action: Json, index: int) -> int:
     else:
         return int(value + by)
 
-    error = ShoalError("refused", f"cannot add {by} to `{Address.path_of(action['at'])}`: {reason['code']}")
+    error = ShoalError(
+        "refused", f"cannot add {by} to `{Address.path_of(action['at'])}`: {reason['code']}"
+    )
     error.unmet = [{"index": index, "at": action["at"], "detail": error.detail, **reason}]
     raise error
 

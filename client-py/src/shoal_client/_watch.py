@@ -19,8 +19,12 @@ PROVEN_SECONDS = 40
 class Watch:
     """Reads server-sent events, and continues after the last one at any node."""
 
-    def __init__(self, cluster: Cluster, path: str, position: str | None, below: bool, initial: bool) -> None:
-        if position is not None and not (isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())):
+    def __init__(
+        self, cluster: Cluster, path: str, position: str | None, below: bool, initial: bool
+    ) -> None:
+        if position is not None and not (
+            isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())
+        ):
             raise ShoalError("config", "invalid position: it must be the `position` of a change")
         self.cluster, self.path, self.node = cluster, path, cluster.node
         self.parameters = {"below": below or None, "initial": None if initial else False}
@@ -39,11 +43,19 @@ class Watch:
 
     def request(self) -> httpx.Request:
         """Returns the request for the next stream."""
-        self.node, self.event, self.rest = self.cluster.choose(self.address, self.failed), {}, bytearray()
+        self.node, self.event, self.rest = (
+            self.cluster.choose(self.address, self.failed),
+            {},
+            bytearray(),
+        )
         self.opened_at = self.reported = None
         self.has_delivered = False
         headers = {"Accept": "text/event-stream", "Last-Event-ID": self.position}
-        request = self.cluster.prepare(Request("GET", self.path, self.parameters, headers=headers), self.node, self.cluster.timeout)
+        request = self.cluster.prepare(
+            Request("GET", self.path, self.parameters, headers=headers),
+            self.node,
+            self.cluster.timeout,
+        )
         request.extensions["timeout"]["read"] = SILENCE_SECONDS
         return request
 
@@ -69,9 +81,13 @@ class Watch:
                 self.position = event.get("id", self.position)
                 if event.get("event") == "error":
                     problem = decode_json(event["data"])
-                    self.reported = Failure(error_of(problem), pause_seconds=problem.get("retry_after_ms", 0) / 1000)
+                    self.reported = Failure(
+                        error_of(problem), pause_seconds=problem.get("retry_after_ms", 0) / 1000
+                    )
                 elif "event" in event:
-                    changes.append(Change(event["event"], Entry.of(decode_json(event["data"])), self.position))
+                    changes.append(
+                        Change(event["event"], Entry.of(decode_json(event["data"])), self.position)
+                    )
         self.has_delivered |= bool(changes)
         return changes
 
@@ -81,11 +97,17 @@ class Watch:
         Raises the error if it is final, or if every node has failed and the client's timeout has passed.
         """
         now = time.monotonic()
-        if not self.reported and (self.has_delivered or now - (self.opened_at or now) > SILENCE_SECONDS):
+        if not self.reported and (
+            self.has_delivered or now - (self.opened_at or now) > SILENCE_SECONDS
+        ):
             # Every stream ends after a while, so this is no failure yet.
             self.cluster.regions.served(self.node, self.failed)
             self.failures_count, self.failed = 0, []
-            return 0 if isinstance(response, httpx.Response) else self.cluster.pause_after(self.node, 1)
+            return (
+                0
+                if isinstance(response, httpx.Response)
+                else self.cluster.pause_after(self.node, 1)
+            )
         if self.failures_count == 0 or now - (self.opened_at or now) > PROVEN_SECONDS:
             self.failures_count, self.failing_since, self.failed = 0, now, []
         self.failures_count += 1
@@ -94,11 +116,17 @@ class Watch:
         if isinstance(response, httpx.Response) and is_stream(response):
             ended = Failure(ShoalError("connect", "the stream has ended"))
         else:
-            ended = Failure.of(response) or Failure(ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace"))
+            ended = Failure.of(response) or Failure(
+                ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace")
+            )
         failure, nodes_count = self.reported or ended, len(self.cluster.urls)
         may_fit_elsewhere = failure.error.code == "limit" and self.failures_count < nodes_count
-        has_lasted = self.failures_count > nodes_count and now - self.failing_since > self.cluster.timeout
-        if has_lasted or not (may_fit_elsewhere or self.cluster.may_go_on(failure.error, self.failures_count)):
+        has_lasted = (
+            self.failures_count > nodes_count and now - self.failing_since > self.cluster.timeout
+        )
+        if has_lasted or not (
+            may_fit_elsewhere or self.cluster.may_go_on(failure.error, self.failures_count)
+        ):
             raise failure.error
         return max(self.cluster.pause_after(self.node, self.failures_count), failure.pause_seconds)
 

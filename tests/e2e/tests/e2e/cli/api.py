@@ -32,7 +32,9 @@ class Shoal:
         self.url = url
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
 
-    def call(self, method, path, body=None, context=None, content_type="application/json", session=None):
+    def call(
+        self, method, path, body=None, context=None, content_type="application/json", session=None
+    ):
         named = {"Content-Type": content_type, "Shoal-Context": context, "Shoal-Session": session}
         headers = self.headers | {name: value for name, value in named.items() if value}
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
@@ -44,11 +46,17 @@ class Shoal:
         with response:
             text = response.read()
             is_json = "json" in response.headers.get("Content-Type", "")
-            return response.status, json.loads(text) if is_json else text, response.headers.get("Shoal-Context")
+            return (
+                response.status,
+                json.loads(text) if is_json else text,
+                response.headers.get("Shoal-Context"),
+            )
 
     def events(self, path):
         """Yields each change of a collection as (event, document, id)."""
-        request = urllib.request.Request(self.url + path, headers=self.headers | {"Accept": "text/event-stream"})
+        request = urllib.request.Request(
+            self.url + path, headers=self.headers | {"Accept": "text/event-stream"}
+        )
         with urllib.request.urlopen(request, timeout=30) as stream:
             event = {}
             for line in stream:
@@ -117,8 +125,17 @@ def documents(shoal):
     for address, after_delete in [("app/issues/1", 200), ("issues/1", 404), ("core/issues/1", 200)]:
         issue = f"/v1/data/{address}?as=document"
         succeed(shoal, "PUT", issue, {"id": 2**63 + 1, "note": "x", "owner": "ada", "due": None})
-        succeed(shoal, "PATCH", issue, {"note": None, "owner": {"name": "Ada"}}, content_type="application/merge-patch+json")
-        expect(succeed(shoal, "GET", issue)["value"], {"id": 2**63 + 1, "owner": {"name": "Ada"}, "due": None})
+        succeed(
+            shoal,
+            "PATCH",
+            issue,
+            {"note": None, "owner": {"name": "Ada"}},
+            content_type="application/merge-patch+json",
+        )
+        expect(
+            succeed(shoal, "GET", issue)["value"],
+            {"id": 2**63 + 1, "owner": {"name": "Ada"}, "due": None},
+        )
         succeed(shoal, "POST", issue, {"document": {}})
         expect(succeed(shoal, "GET", issue)["value"], {})
         expect([shoal.call(method, issue, [])[0] for method in ["PUT", "PATCH"]], [400, 400])
@@ -127,7 +144,10 @@ def documents(shoal):
         expect(shoal.call("PATCH", issue, {"late": True})[0], after_delete)
 
     # A numbered patch counts once, and a document with a counter can be put back.
-    issue, session = "/v1/data/app/issues/2?as=document", succeed(shoal, "POST", "/v1/sessions")["session"]
+    issue, session = (
+        "/v1/data/app/issues/2?as=document",
+        succeed(shoal, "POST", "/v1/sessions")["session"],
+    )
     vote = {"patch": [{"path": ["votes"], "counter_add": 1}, {"path": ["seen"], "put": True}]}
     for number, operation in [(1, {"document": {"votes": 5}}), (2, vote), (2, vote)]:
         succeed(shoal, "POST", issue, operation, session=f"{session}:{number}")
@@ -142,9 +162,21 @@ def documents(shoal):
     expect(sorted(succeed(shoal, "GET", issue)["conflicts"]["title"]), ["b", "c"])
 
     # Only one of several conditional patches matches. Other keyspaces refuse the condition.
-    claim = {"at": "core/issues/1", "patch": {"owner": "eve"}, "where": {"owner": {"exists": False}}}
-    responses = succeed(shoal, "POST", "/v1/batch", [claim, claim, {**claim, "at": "app/issues/1"}, {**claim, "where": []}])
-    expect(sorted(response.get("code", "") for response in responses), ["", "bad_query", "bad_request", "unmatched"])
+    claim = {
+        "at": "core/issues/1",
+        "patch": {"owner": "eve"},
+        "where": {"owner": {"exists": False}},
+    }
+    responses = succeed(
+        shoal,
+        "POST",
+        "/v1/batch",
+        [claim, claim, {**claim, "at": "app/issues/1"}, {**claim, "where": []}],
+    )
+    expect(
+        sorted(response.get("code", "") for response in responses),
+        ["", "bad_query", "bad_request", "unmatched"],
+    )
 
 
 def consistent_expiry(shoal):
@@ -174,7 +206,10 @@ def transactions(shoal):
         return shoal.call("POST", "/v1/transaction", {"actions": actions, **members})[:2]
 
     # A repetition gets the same response, and has no effect.
-    sale = [{"at": "core/shop/sold", "add": 1, "most": 1}, {"at": "core/shop/order", "put": [1], "if_absent": True}]
+    sale = [
+        {"at": "core/shop/sold", "add": 1, "most": 1},
+        {"at": "core/shop/order", "put": [1], "if_absent": True},
+    ]
     key = f"7:{time.time_ns() // 1000}"
     status, response = commit(*sale, idempotency_key=key)
     expect((status, response["results"][0]["value"]), (200, 1))
@@ -183,13 +218,23 @@ def transactions(shoal):
 
     status, problem = commit({"at": "core/shop/note", "put": 1}, *sale)
     unmet = [(one["index"], one["at"], one["code"]) for one in problem["unmet"]]
-    expect((status, unmet), (409, [(1, "core/shop/sold", "too_much"), (2, "core/shop/order", "exists")]))
+    expect(
+        (status, unmet),
+        (409, [(1, "core/shop/sold", "too_much"), (2, "core/shop/order", "exists")]),
+    )
     expect(commit({"at": "core/shop/note", "put": 1}, {"at": "app/shop/note", "put": 1})[0], 400)
-    order, note = commit({"at": "core/shop/order", "get": True}, {"at": "core/shop/note", "get": True})[1]["results"]
+    order, note = commit(
+        {"at": "core/shop/order", "get": True}, {"at": "core/shop/note", "get": True}
+    )[1]["results"]
     expect((order["record"]["values"], note), ([{"json": [1]}], {"version": None}))
 
     # The body may be larger than that of other requests.
-    succeed(shoal, "POST", "/v1/transaction", b'[{"at": "core/shop/note", "get": true}]' + b" " * (3 << 20))
+    succeed(
+        shoal,
+        "POST",
+        "/v1/transaction",
+        b'[{"at": "core/shop/note", "get": true}]' + b" " * (3 << 20),
+    )
 
 
 def queries(shoal):
@@ -202,36 +247,78 @@ def queries(shoal):
 
     # Documents and plain values are found alike, in a collection and across partitions.
     for scope in ["app/todos", "issues"]:
-        writes = [{"at": f"{scope}/{key}", ["put", "document"][n % 2]: {"due": -n}} for n, key in enumerate("abcd")]
-        expect([response["status"] for response in succeed(shoal, "POST", "/v1/batch", writes)], [200] * 4)
-        found = [row["key"] for page in pages(scope, where={"due": {"lt": 0}}, limit=2) for row in page["rows"]]
+        writes = [
+            {"at": f"{scope}/{key}", ["put", "document"][n % 2]: {"due": -n}}
+            for n, key in enumerate("abcd")
+        ]
+        expect(
+            [response["status"] for response in succeed(shoal, "POST", "/v1/batch", writes)],
+            [200] * 4,
+        )
+        found = [
+            row["key"]
+            for page in pages(scope, where={"due": {"lt": 0}}, limit=2)
+            for row in page["rows"]
+        ]
         expect(found, ["d", "c", "b"])
-        expect(sum(page["count"] for page in pages(scope, where={"due": {"ne": 0}}, to="d", count=True)), 2)
+        expect(
+            sum(
+                page["count"] for page in pages(scope, where={"due": {"ne": 0}}, to="d", count=True)
+            ),
+            2,
+        )
         either = {"or": [{"due": -1}, {"due": {"lt": -2}}]}
-        rows = [row for page in pages(scope, where=either, select=["due", "none"]) for row in page["rows"]]
-        expect([(row["fields"], "context" in row) for row in rows], [({"due": -1}, False), ({"due": -3}, False)])
+        rows = [
+            row
+            for page in pages(scope, where=either, select=["due", "none"])
+            for row in page["rows"]
+        ]
+        expect(
+            [(row["fields"], "context" in row) for row in rows],
+            [({"due": -1}, False), ({"due": -3}, False)],
+        )
         totals = list(pages(scope, where=either, sum="due", min=["none"], limit=1))
         expect((sum(page["sum"]["due"] for page in totals), totals[0]["min"]), (-4, {"none": None}))
     rows = succeed(shoal, "GET", "/v1/data/app/todos/?from=b&to=d&reverse=true&as=document")["rows"]
     expect([(row["key"], row["value"]) for row in rows], [("c", {"due": -2}), ("b", {"due": -1})])
-    for query, place in [({"where": {"due": {"lte": 1}}}, "where.due.lte"), ({"limit": 10_001}, "limit"), ({"cursor": "?"}, "cursor")]:
+    for query, place in [
+        ({"where": {"due": {"lte": 1}}}, "where.due.lte"),
+        ({"limit": 10_001}, "limit"),
+        ({"cursor": "?"}, "cursor"),
+    ]:
         expect(shoal.call("POST", "/v1/query/issues", query)[1]["place"], place)
 
     # A query uses an index once it is built.
     index = "/v1/keyspaces/app/indexes/due"
-    expect([shoal.call("PUT", index, {"paths": paths})[0] for paths in ([], ["a", "a"], list("abcde"))], [400] * 3)
+    expect(
+        [
+            shoal.call("PUT", index, {"paths": paths})[0]
+            for paths in ([], ["a", "a"], list("abcde"))
+        ],
+        [400] * 3,
+    )
     for _ in range(2):
         succeed(shoal, "PUT", index, {"collection": "todos", "paths": ["due"]})
     deadline = time.monotonic() + 300
-    while not succeed(shoal, "GET", index)["ready"] or next(pages("app/todos", order="due"))["index"] != "due":
+    while (
+        not succeed(shoal, "GET", index)["ready"]
+        or next(pages("app/todos", order="due"))["index"] != "due"
+    ):
         assert time.monotonic() < deadline, "the index is not used"
-    expect([listed["name"] for listed in succeed(shoal, "GET", "/v1/keyspaces/app/indexes")], ["due"])
+    expect(
+        [listed["name"] for listed in succeed(shoal, "GET", "/v1/keyspaces/app/indexes")], ["due"]
+    )
     expect([shoal.call("DELETE", index)[0] for _ in range(2)], [200, 404])
 
     # A storage quota is set, listed and removed.
     succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": 0})
-    expect([quota["scope"] for quota in succeed(shoal, "GET", "/v1/quotas")["quotas"]], ["app/full:*"])
-    expect(succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": None}), {"quotas": []})
+    expect(
+        [quota["scope"] for quota in succeed(shoal, "GET", "/v1/quotas")["quotas"]], ["app/full:*"]
+    )
+    expect(
+        succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": None}),
+        {"quotas": []},
+    )
 
 
 def groups(admin, guest, service, reader):
@@ -241,33 +328,69 @@ def groups(admin, guest, service, reader):
         assert response[0] < 300, (request, response)
         return response[1]
 
-    group = "/v1/groups/" + call(admin, "POST", "/v1/groups", {"kind": "project", "nonce": "0" * 32})["id"]
-    used, unused = (call(admin, "POST", f"{group}/invitations", {"role": "viewer"}) for _ in range(2))
+    group = (
+        "/v1/groups/"
+        + call(admin, "POST", "/v1/groups", {"kind": "project", "nonce": "0" * 32})["id"]
+    )
+    used, unused = (
+        call(admin, "POST", f"{group}/invitations", {"role": "viewer"}) for _ in range(2)
+    )
     call(guest, "POST", f"{group}/members", {"secret": used["secret"]})
     member = f"{group}/members/" + call(guest, "GET", "/v1/me")["user"]
     call(admin, "PUT", member, {"role": "admin"})
     call(admin, "PATCH", group, {"public": True})
-    expect([(own["role"], own["public"]) for own in call(guest, "GET", "/v1/groups")["groups"]], [("admin", True)])
+    expect(
+        [(own["role"], own["public"]) for own in call(guest, "GET", "/v1/groups")["groups"]],
+        [("admin", True)],
+    )
     expect(len(call(admin, "GET", group)["members"]), 2)
 
     # A service finds a user by name. The profile is stored in the background.
     while not (found := call(service, "GET", "/v1/users?search=BO")["users"]):
         call(guest, "GET", "/v1/me")
     bob = member[-32:]
-    expect(found, [{"user": bob, "issuer": "main", "subject": "bob", "name": "bob", "email": "bob@example.com"}])
+    expect(
+        found,
+        [
+            {
+                "user": bob,
+                "issuer": "main",
+                "subject": "bob",
+                "name": "bob",
+                "email": "bob@example.com",
+            }
+        ],
+    )
     for wanted in ("email=Bob@example.com", "issuer=main&subject=bob"):
         expect(call(service, "GET", f"/v1/users?{wanted}")["users"], found)
     expect(call(service, "GET", "/v1/users?issuer=main&subject=eve")["users"][0]["name"], None)
     expect([own["role"] for own in call(service, "GET", f"/v1/users/{bob}")["groups"]], ["admin"])
-    expect([one["members_count"] for one in call(service, "GET", "/v1/groups?all=true")["groups"]], [2])
+    expect(
+        [one["members_count"] for one in call(service, "GET", "/v1/groups?all=true")["groups"]], [2]
+    )
     expect(list(call(reader, "GET", "/v1/policy")["policy"]["group"]), ["project"])
     for user in (bob, None):
-        checked = call(reader, "POST", "/v1/policy/check", {"user": user, "at": f"app/project:{group[-32:]}:issues/1"})
+        checked = call(
+            reader,
+            "POST",
+            "/v1/policy/check",
+            {"user": user, "at": f"app/project:{group[-32:]}:issues/1"},
+        )
         expect([verdict["allowed"] for verdict in checked["verdicts"]], [user == bob] * 4)
 
-    for path in ("users", f"users/{bob}", "users?issuer=main&subject=ada", "groups?all=true", "policy", "totals"):
+    for path in (
+        "users",
+        f"users/{bob}",
+        "users?issuer=main&subject=ada",
+        "groups?all=true",
+        "policy",
+        "totals",
+    ):
         expect((path, guest.call("GET", f"/v1/{path}")[0]), (path, 403))
-    expect([service.call("GET", "/v1/policy")[0], reader.call("DELETE", f"/v1/users/{bob}")[0]], [403, 403])
+    expect(
+        [service.call("GET", "/v1/policy")[0], reader.call("DELETE", f"/v1/users/{bob}")[0]],
+        [403, 403],
+    )
     call(service, "DELETE", f"/v1/users/{bob}")
     expect(call(service, "GET", f"/v1/users/{bob}")["email"], None)
 
@@ -302,7 +425,9 @@ def main():
     # Bytes are returned unchanged.
     picture = "/v1/data/app/people/" + urllib.parse.quote("a/b é", safe="")
     expect(shoal.call("PUT", picture, b"\x00\xff", "none", "image/png")[0], 200)
-    expect(shoal.call("GET", picture)[1]["values"], [{"base64": "AP8=", "content_type": "image/png"}])
+    expect(
+        shoal.call("GET", picture)[1]["values"], [{"base64": "AP8=", "content_type": "image/png"}]
+    )
 
     # Every type has its operations.
     for key, operation, value in [
@@ -330,10 +455,17 @@ def main():
         query = "cursor" in page and urllib.parse.urlencode({"limit": 3, "cursor": page["cursor"]})
     expect(keys, ["basket", "on", "tags", "visits"])
     told = shoal.events("/v1/data/app/things/")
-    shown = {record["key"] for _, record, _ in itertools.takewhile(lambda change: change[0] != "caught_up", told)}
+    shown = {
+        record["key"]
+        for _, record, _ in itertools.takewhile(lambda change: change[0] != "caught_up", told)
+    }
     expect(shown, set(keys))
     shoal.call("POST", "/v1/data/app/things/visits", {"counter_add": 1})
-    next(record for event, record, _ in told if (event, record["key"], record["value"]) == ("changed", "visits", 3))
+    next(
+        record
+        for event, record, _ in told
+        if (event, record["key"], record["value"]) == ("changed", "visits", 3)
+    )
 
     # Collections are listed in pages, each of them once.
     sizes, query = [], "limit=1"
@@ -348,13 +480,18 @@ def main():
     expect(shoal.call("GET", "/v1/data/app/things/on?r=1")[1]["weak"], True)
     expect(shoal.call("GET", "/v1/data/app/things/nothing?r=1")[1]["weak"], True)
     expect("weak" in shoal.call("GET", "/v1/data/app/things/on")[1], False)
-    expect([shoal.call("GET", f"/v1/data/app/things/?r={r}")[1]["complete"] for r in [1, 2]], [False, True])
+    expect(
+        [shoal.call("GET", f"/v1/data/app/things/?r={r}")[1]["complete"] for r in [1, 2]],
+        [False, True],
+    )
 
     # A read with a context returns nothing older than this context.
     _, _, context = shoal.call("POST", "/v1/data/app/things/visits", {"counter_add": 1})
     other = Described(urls[0], description)
     expect(other.call("GET", "/v1/data/app/things/visits?r=1", context=context)[1]["value"], 4)
-    expect(other.call("GET", "/v1/data/app/things/on", context=context)[1]["code"], "context_mismatch")
+    expect(
+        other.call("GET", "/v1/data/app/things/on", context=context)[1]["code"], "context_mismatch"
+    )
 
     # The operations of a batch succeed or fail independently.
     operations = [
@@ -377,22 +514,46 @@ def main():
     # Each number of a session stands for one write, however often it is sent, and to whichever node.
     granted = shoal.call("POST", "/v1/sessions")[1]["session"]
     stock = "/v1/data/app/things/stock"
-    for number, by, node, status in [(1, 5, 1, 200), (1, 5, 0, 200), (2, -2, 2, 200), (1, 5, 2, 200), (2, -3, 0, 422), (4, 1, 1, 409)]:
-        sent = Described(urls[node], description).call("POST", stock, {"counter_add": by}, session=f"{granted}:{number}")
+    for number, by, node, status in [
+        (1, 5, 1, 200),
+        (1, 5, 0, 200),
+        (2, -2, 2, 200),
+        (1, 5, 2, 200),
+        (2, -3, 0, 422),
+        (4, 1, 1, 409),
+    ]:
+        sent = Described(urls[node], description).call(
+            "POST", stock, {"counter_add": by}, session=f"{granted}:{number}"
+        )
         expect((number, by, sent[0]), (number, by, status))
     expect(shoal.call("GET", stock)[1]["value"], 3)
-    expect(shoal.call("POST", stock, {"counter_add": 1}, session=f"{granted.swapcase()}:1")[1]["code"], "session_expired")
+    expect(
+        shoal.call("POST", stock, {"counter_add": 1}, session=f"{granted.swapcase()}:1")[1]["code"],
+        "session_expired",
+    )
 
     # Keyspaces.
     settings = {"conflict": "lww", "layout": "key", "r": 1, "w": 3}
-    expect(shoal.call("PUT", "/v1/keyspaces/prices", settings, content_type="application/x-www-form-urlencoded")[0], 201)
-    expect(shoal.call("PUT", "/v1/keyspaces/prices", {"conflict": "lww"})[1]["code"], "keyspace_exists")
+    expect(
+        shoal.call(
+            "PUT",
+            "/v1/keyspaces/prices",
+            settings,
+            content_type="application/x-www-form-urlencoded",
+        )[0],
+        201,
+    )
+    expect(
+        shoal.call("PUT", "/v1/keyspaces/prices", {"conflict": "lww"})[1]["code"], "keyspace_exists"
+    )
     expect(shoal.call("PUT", "/v1/keyspaces/long", {"n": "3" * 5000})[1]["code"], "limit")
     expect(shoal.call("PUT", "/v1/data/prices/milk?w=3", 1.5)[0], 200)
     expect(shoal.call("GET", "/v1/data/prices/milk")[1]["values"], [{"json": 1.5}])
     expect(shoal.call("POST", "/v1/data/prices/sold", {"counter_add": 1})[0], 200)
     expect(shoal.call("GET", "/v1/explain/prices/milk")[0], 200)
-    expect([row["key"] for row in shoal.call("GET", "/v1/data/prices/?prefix=m")[1]["rows"]], ["milk"])
+    expect(
+        [row["key"] for row in shoal.call("GET", "/v1/data/prices/?prefix=m")[1]["rows"]], ["milk"]
+    )
     expect(shoal.call("DELETE", "/v1/data/prices/milk")[0], 200)
     expect(shoal.call("GET", "/v1/keyspaces/prices")[1]["w"], 3)
     names = [keyspace["name"] for keyspace in shoal.call("GET", "/v1/keyspaces")[1]]
@@ -432,7 +593,9 @@ def main():
         ("POST", "/metrics", "GET,HEAD"),
     ]:
         try:
-            urllib.request.urlopen(urllib.request.Request(urls[1] + path, b"{}", method=method), timeout=30)
+            urllib.request.urlopen(
+                urllib.request.Request(urls[1] + path, b"{}", method=method), timeout=30
+            )
         except urllib.error.HTTPError as refused:
             expect((path, refused.code, refused.headers["Allow"]), (path, 405, allowed))
         else:
@@ -445,16 +608,28 @@ def main():
     for labels in ['operation="get",outcome="ok"', 'operation="operate",outcome="ok"']:
         assert f"\nshoal_request_duration_seconds_count{{{labels}}} " in metrics, metrics
 
-    gauges = {name: int(value) for name, value in re.findall(r"^shoal_(\S+) (\d+)$", metrics, re.MULTILINE)}
+    gauges = {
+        name: int(value)
+        for name, value in re.findall(r"^shoal_(\S+) (\d+)$", metrics, re.MULTILINE)
+    }
     assert 0 < gauges["disk_free_bytes"] < gauges["disk_size_bytes"], gauges
-    assert sys.platform != "linux" or 1 << 20 < gauges["memory_resident_bytes"] < gauges["memory_limit_bytes"], gauges
-    assert 0 < gauges["start_time_seconds"] < gauges['certificate_expiry_timestamp_seconds{certificate="node"}'], gauges
+    assert (
+        sys.platform != "linux"
+        or 1 << 20 < gauges["memory_resident_bytes"] < gauges["memory_limit_bytes"]
+    ), gauges
+    assert (
+        0
+        < gauges["start_time_seconds"]
+        < gauges['certificate_expiry_timestamp_seconds{certificate="node"}']
+    ), gauges
 
     # The node has exactly the metrics that are documented.
     kinds = [line.split()[2:4] for line in metrics.splitlines() if line.startswith("# TYPE ")]
     served = {name + {"counter": "_total", "info": "_info"}.get(kind, "") for name, kind in kinds}
     documented = set(re.findall(r"`(shoal_\w+)`", (DOCS / "reference/metrics.md").read_text()))
-    assert served == documented, f"not documented: {served - documented}; not there: {documented - served}"
+    assert served == documented, (
+        f"not documented: {served - documented}; not there: {documented - served}"
+    )
     assert '\nshoal_replica_duration_seconds_count{node="n2"} ' in metrics, metrics
     hottest = shoal.call("GET", "/v1/collections")[1]["hottest"][0]
     assert hottest["keyspace"] == "app" and 0 < hottest["share"] <= 1, hottest
@@ -466,7 +641,18 @@ def main():
     groups(*(Described(sys.argv[5], description, token) for token in sys.argv[6:]))
 
     # Every described operation has responded by now, and takes exactly the described parameters.
-    for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "regions", "repair", "tenants", "totals", "openapi.json"]:
+    for path in [
+        "explain/app/people/eve",
+        "status",
+        "members",
+        "layouts",
+        "history",
+        "regions",
+        "repair",
+        "tenants",
+        "totals",
+        "openapi.json",
+    ]:
         expect(shoal.call("GET", f"/v1/{path}")[0], 200)
     expect(description.silent, set())
     for method, path, names in description.parameters():
@@ -475,7 +661,10 @@ def main():
             # A whole keyspace knows this name only to say that it needs a collection.
             names = names | {"below"}
         # Only streams of events take these two.
-        expect((method, path, set(problem["detail"].split("`")[3::2])), (method, path, names - {"position", "initial"}))
+        expect(
+            (method, path, set(problem["detail"].split("`")[3::2])),
+            (method, path, names - {"position", "initial"}),
+        )
 
     # Every write counts once, although all are sent twice and a node is killed.
     nodes = [Shoal(url) for url in urls]
