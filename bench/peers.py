@@ -74,7 +74,8 @@ class PostgresServers:
             "port": self.ports[n],
             "listen_addresses": "127.0.0.1",
             "unix_socket_directories": "",
-            # The load generator opens at least 64 connections, and those of its last run may still be closing.
+            # The load generator opens at least 64 connections, and those of its last run may still
+            # be closing.
             "max_connections": 2 * max(self.clients, 64),
             "shared_buffers": "512MB",
             "fsync": "on",
@@ -105,7 +106,9 @@ class PostgresServers:
         )
 
     def cpu_us(self, script, seconds):
-        """Lets all clients repeat a script of pgbench, with prepared statements. Returns the CPU time of all servers for each."""
+        """Lets all clients repeat a script of pgbench, with prepared statements. Returns the CPU
+        time of all servers for each.
+        """
         path = self.directory / "script.sql"
         path.write_text(f"{script};\n")
         before = self.cpu_seconds()
@@ -125,7 +128,8 @@ class PostgresServers:
 
     def cpu_seconds(self):
         """Returns the CPU time of the servers and their child processes, running or ended."""
-        # The time of a process that ends moves to its parent, and could be missed or counted twice meanwhile.
+        # The time of a process that ends moves to its parent, and could be missed or counted twice
+        # meanwhile.
         while (
             self.sql(
                 "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'",
@@ -156,7 +160,9 @@ class PostgresServers:
 
 
 def find(name):
-    """Returns the path of a program, or `None`. Debian keeps the server of PostgreSQL outside of the PATH."""
+    """Returns the path of a program, or `None`. Debian keeps the server of PostgreSQL outside of
+    the PATH.
+    """
     debian = sorted(glob.glob("/usr/lib/postgresql/*/bin"), reverse=True)
     return shutil.which(name, path=os.pathsep.join([os.environ["PATH"], *debian]))
 

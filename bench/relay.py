@@ -1,4 +1,6 @@
-"""Delays the datagrams between the regions of a cluster on loopback. It needs no rights and no kernel module."""
+"""Delays the datagrams between the regions of a cluster on loopback. It needs no rights and no
+kernel module.
+"""
 
 import asyncio
 import socket
@@ -6,7 +8,9 @@ import threading
 
 
 class Relays:
-    """One relay for each node. `regions` gives the region of each node by its port; clients are in region 0."""
+    """One relay for each node. `regions` gives the region of each node by its port; clients are in
+    region 0.
+    """
 
     def __init__(self, regions, round_trip_seconds):
         self.regions, self.delay = regions, round_trip_seconds / 2
@@ -15,7 +19,9 @@ class Relays:
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
     def relay(self, port):
-        """Starts the relay of a node, and returns the relay's port. Each sender gets a socket of its own towards the node."""
+        """Starts the relay of a node, and returns the relay's port. Each sender gets a socket of
+        its own towards the node.
+        """
         backs = {}
 
         def forward(datagram, sender):

@@ -24,7 +24,9 @@ def fail(message):
 
 
 def stop_in_order():
-    """Makes SIGTERM end the script like an interrupt, so that it stops all processes that it has started."""
+    """Makes SIGTERM end the script like an interrupt, so that it stops all processes that it has
+    started.
+    """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
 
@@ -58,7 +60,9 @@ def table(head, lines):
 
 
 def cpu_seconds(pid):
-    """Returns the CPU time of a process, with its ended threads. The clock is that of clock_getcpuclockid(3) on Linux."""
+    """Returns the CPU time of a process, with its ended threads. The clock is that of
+    clock_getcpuclockid(3) on Linux.
+    """
     return time.clock_gettime(~pid << 3 | 2)
 
 
@@ -80,7 +84,9 @@ def free_ports(count):
 
 @functools.cache
 def connect_info(binary):
-    """Returns the command that prints the URL of one node without connecting. Builds that lack `--offline` never connect."""
+    """Returns the command that prints the URL of one node without connecting. Builds that lack
+    `--offline` never connect.
+    """
     command = [binary, "connect-info"]
     usage = subprocess.run([*command, "--help"], stdout=subprocess.PIPE, check=True).stdout
     return [*command, "--offline"] if b"--offline" in usage else command
@@ -154,7 +160,9 @@ class Servers:
         )
 
     def begin(self, *arguments, index=0, **options):
-        """Starts a `shoal` command with the operator's token. It contacts the node with this index first."""
+        """Starts a `shoal` command with the operator's token. It contacts the node with this index
+        first.
+        """
         command = [self.binary, "--url", self.url(index), *map(str, arguments)]
         own = {
             "SHOAL_SECRET_FILE": str(self.directory / "secret"),
@@ -169,7 +177,9 @@ class Servers:
         )
 
     def run(self, *arguments, index=0):
-        """Runs a `shoal` command. Returns the lines of its JSON output as a list; `None` if it failed."""
+        """Runs a `shoal` command. Returns the lines of its JSON output as a list; `None` if it
+        failed.
+        """
         command = self.begin("--json", *arguments, index=index, stderr=subprocess.DEVNULL)
         out = command.communicate()[0]
         return [json.loads(line) for line in out.splitlines()] if command.returncode == 0 else None

@@ -1,6 +1,7 @@
-"""Processes for test.py: a development cluster with access control, a Prometheus that scrapes it, and an nginx in
-front of it. All listen on loopback only, and end with their `with` block. Tests do not sleep; they repeat a request
-until its response is as expected."""
+"""Processes for test.py: a development cluster with access control, a Prometheus that scrapes it,
+and an nginx in front of it. All listen on loopback only, and end with their `with` block. Tests do
+not sleep; they repeat a request until its response is as expected.
+"""
 
 import http.client
 import json
@@ -71,7 +72,9 @@ class Cluster(Process):
 
 
 class Prometheus(Process):
-    """Runs with the configuration in a directory, except for the targets, the token and the scrape interval."""
+    """Runs with the configuration in a directory, except for the targets, the token and the scrape
+    interval.
+    """
 
     def __init__(self, place, files, addresses, token):
         home = pathlib.Path(place) / "prometheus"
@@ -123,7 +126,9 @@ class Prometheus(Process):
 
 
 class Nginx(Process):
-    """Runs with the given file in its `http` block, except for the nodes and the port. Creates a certificate for `localhost`."""
+    """Runs with the given file in its `http` block, except for the nodes and the port. Creates a
+    certificate for `localhost`.
+    """
 
     def __init__(self, place, file, addresses):
         home = pathlib.Path(place) / "nginx"
@@ -180,7 +185,9 @@ class Nginx(Process):
 
 
 def free_ports(count):
-    """Returns the first of `count` consecutive free ports, below the range from which operating systems choose ports."""
+    """Returns the first of `count` consecutive free ports, below the range from which operating
+    systems choose ports.
+    """
     for base in range(30_000, 32_000, count):
         sockets = [
             socket.socket(socket.AF_INET, kind)

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Backs up a cluster to a real S3 server on loopback, and restores it. `scripts/setup s3` installs that server, Garage.
-$SHOAL_PROGRAM names the `shoal` binary.
+"""Backs up a cluster to a real S3 server on loopback, and restores it. `scripts/setup s3` installs
+that server, Garage. $SHOAL_PROGRAM names the `shoal` binary.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Tests the files in this directory: systemd accepts the service,
-Prometheus finds all metrics of the alerts and the dashboard in a cluster, and nginx serves a cluster over TLS.
-`scripts/setup deploy` installs the programs for this. $SHOAL_PROGRAM names the `shoal` binary. tests/kubernetes tests the Helm chart.
+Prometheus finds all metrics of the alerts and the dashboard in a cluster, and nginx serves a
+cluster over TLS. `scripts/setup deploy` installs the programs for this. $SHOAL_PROGRAM names the
+`shoal` binary. tests/kubernetes tests the Helm chart.
 """
 
 import functools

@@ -3,11 +3,12 @@
     pip install ./client-py
     python3 examples/orders.py
 
-Each customer has a collection, and each order is a document in it. So the orders spread over all nodes, and a query about one
-customer goes to one set of replicas. A key begins with the time of its order, so a range of keys is a range of time.
+Each customer has a collection, and each order is a document in it. So the orders spread over all
+nodes, and a query about one customer goes to one set of replicas. A key begins with the time of its
+order, so a range of keys is a range of time.
 
-Orders and stock are in consistent keyspaces, and change together in transactions. So no article is sold twice, or reserved for
-an order that does not exist.
+Orders and stock are in consistent keyspaces, and change together in transactions. So no article is
+sold twice, or reserved for an order that does not exist.
 """
 
 import secrets
@@ -69,7 +70,9 @@ class Orders:
         return f"{timestamp(now)}_{secrets.token_hex(8)}"
 
     def place(self, customer: str, order_id: str, items: list[dict[str, Any]]) -> None:
-        """Reserves the items and stores the order, or raises `OutOfStock`. After any other error, call it again with the same id."""
+        """Reserves the items and stores the order, or raises `OutOfStock`. After any other error,
+        call it again with the same id.
+        """
         cents = sum(item["cents"] * item["quantity"] for item in items)
         order = {
             "status": "open",
@@ -110,7 +113,9 @@ class Orders:
         return self.shoal.transaction(record)
 
     def ship(self, customer: str, order_id: str, parcel: str) -> None:
-        """Marks an open order as shipped, or raises `unmatched` or `absent`. One key needs no transaction."""
+        """Marks an open order as shipped, or raises `unmatched` or `absent`. One key needs no
+        transaction.
+        """
         self.shoal.patch(
             Address(KEYSPACE, customer, order_id),
             {"status": "shipped", "parcel": parcel},
@@ -118,7 +123,9 @@ class Orders:
         )
 
     def cancel(self, customer: str, order_id: str) -> bool:
-        """Deletes an order and returns its items to the stock. Returns false if it is shipped or gone."""
+        """Deletes an order and returns its items to the stock. Returns false if it is shipped or
+        gone.
+        """
         key = Address(KEYSPACE, customer, order_id)
 
         # If the order changes before the commit, this function runs again.
@@ -134,20 +141,26 @@ class Orders:
         return self.shoal.transaction(release)
 
     def open_of(self, customer: str) -> Iterator[Document]:
-        """Yields the open orders of a customer, the oldest first, by the index of `status` and `placed_at`."""
+        """Yields the open orders of a customer, the oldest first, by the index of `status` and
+        `placed_at`.
+        """
         return self.shoal.find(
             Address(KEYSPACE, customer), where={"status": "open"}, order="placed_at"
         )
 
     def owed_cents(self, customer: str) -> int:
-        """Returns what a customer has yet to pay. The nodes add up the orders, and send only the sums."""
+        """Returns what a customer has yet to pay. The nodes add up the orders, and send only the
+        sums.
+        """
         sums = self.shoal.aggregate(Address(KEYSPACE, customer), sum=["cents", "paid_cents"]).sum
         return int(sums["cents"] - sums["paid_cents"])
 
     def history(
         self, customer: str, since: datetime, limit: int, cursor: str | None = None
     ) -> Page[Document]:
-        """Returns a page of a customer's orders, the newest first. Put its cursor into the link to the next page."""
+        """Returns a page of a customer's orders, the newest first. Put its cursor into the link to
+        the next page.
+        """
         return self.shoal.find_page(
             Address(KEYSPACE, customer),
             from_=timestamp(since),
@@ -157,7 +170,9 @@ class Orders:
         )
 
     def since(self, time: datetime) -> Iterator[Document]:
-        """Yields the orders of all customers, by the index of `placed_at`. This asks all partitions, so it is meant for reports."""
+        """Yields the orders of all customers, by the index of `placed_at`. This asks all
+        partitions, so it is meant for reports.
+        """
         return self.shoal.find(
             KEYSPACE, where={"placed_at": {"ge": timestamp(time)}}, order="placed_at"
         )

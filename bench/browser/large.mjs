@@ -1,11 +1,13 @@
 // Measures a large collection beside Yjs with y-indexeddb and y-websocket.
 //
-// Shape: each page shows the 50 open tasks that are due first, so it must look at every document. It does so in an
-// empty profile (first sync, until all is stored), and in a new tab (reopening). Then it changes some documents.
-// Shoal's documents merge field by field. Yjs gets them as plain JSON values, which do not, and as `Y.Map`s, which do.
-// Both use WebSockets. Shoal reads two of three replicas from disk; the server of Yjs has one copy in memory.
-// Units: milliseconds and megabytes. CPU time is that of the page's thread. Memory is the heap after garbage
-// collection, with array buffers and WebAssembly memory, and the greater of the two tabs.
+// Shape: each page shows the 50 open tasks that are due first, so it must look at every document.
+// It does so in an empty profile (first sync, until all is stored), and in a new tab (reopening).
+// Then it changes some documents. Shoal's documents merge field by field. Yjs gets them as plain
+// JSON values, which do not, and as `Y.Map`s, which do. Both use WebSockets. Shoal reads two of
+// three replicas from disk; the server of Yjs has one copy in memory.
+// Units: milliseconds and megabytes. CPU time is that of the page's thread. Memory is the heap
+// after garbage collection, with array buffers and WebAssembly memory, and the greater of the two
+// tabs.
 
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
@@ -236,7 +238,8 @@ async function visit(context, site, about) {
   };
 }
 
-// Runs a function in the page. Returns its result, the CPU time of the page's thread, and its longest task.
+// Runs a function in the page. Returns its result, the CPU time of the page's thread, and its
+// longest task.
 async function traced(page, session, run, about) {
   const events = [];
   const collect = ({ value }) => events.push(...value);
@@ -281,7 +284,8 @@ async function show(about) {
   return performance.now() - began;
 }
 
-// Returns the times from each write until a listener has the new row. The CPU time includes storing and sending it.
+// Returns the times from each write until a listener has the new row. The CPU time includes storing
+// and sending it.
 async function change({ changes }) {
   const times = [];
   for (let number = 0; number < changes; number++) {

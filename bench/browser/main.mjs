@@ -1,8 +1,8 @@
 // Measures sizes, a first and a later sync, and single operations, and prints the tables of ./run.
 //
-// Shape: the servers of Shoal and PouchDB run all the time. In every round, both clients are measured one after
-// the other, each in a browser with an empty profile. Ratios are computed within a round, and the medians of
-// all rounds are printed.
+// Shape: the servers of Shoal and PouchDB run all the time. In every round, both clients are
+// measured one after the other, each in a browser with an empty profile. Ratios are computed within
+// a round, and the medians of all rounds are printed.
 
 import { readdirSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -50,8 +50,8 @@ function written(count, version) {
   });
 }
 
-// Measures a first sync into an empty browser. Then the page is closed, some documents change, and the page is
-// opened again for the later sync.
+// Measures a first sync into an empty browser. Then the page is closed, some documents change, and
+// the page is opened again for the later sync.
 async function sync() {
   const metrics = ['shown', 'kept', 'diskBytes', 'again', 'current'];
   const results = await beside(async (system, round) => {
@@ -101,8 +101,8 @@ async function operations() {
   return table(['operations/s', ...metrics], results, metrics);
 }
 
-// Runs in the page. It reads the documents that the previous step has written. No document is written twice,
-// because PouchDB would then need its current revision.
+// Runs in the page. It reads the documents that the previous step has written. No document is
+// written twice, because PouchDB would then need its current revision.
 async function rate({ what, tasks, seconds, round }) {
   const value = { title: 'x'.repeat(100) };
   const began = performance.now();

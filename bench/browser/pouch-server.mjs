@@ -1,5 +1,5 @@
-// PouchDB's own server: `express-pouchdb` with LevelDB in the given directory. It also serves the test page and
-// the library, so that both have the same origin. Prints its port when it is ready.
+// PouchDB's own server: `express-pouchdb` with LevelDB in the given directory. It also serves the
+// test page and the library, so that both have the same origin. Prints its port when it is ready.
 
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';

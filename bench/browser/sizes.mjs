@@ -1,10 +1,10 @@
-// Compares the bytes that a page loads before it has a replica, for Shoal's client and others. Each is bundled
-// as its users do it, and compressed with Brotli.
+// Compares the bytes that a page loads before it has a replica, for Shoal's client and others. Each
+// is bundled as its users do it, and compressed with Brotli.
 //
-// Shape: one entry for each client, with everything that it needs to keep data in the browser and to exchange
-// it with a server. Dexie, Yjs and Automerge work with different stores and servers, so their core is also
-// listed alone. esbuild bundles and minifies all of them in the same way. A wasm module stays a separate file,
-// which is smaller than one inside the JavaScript.
+// Shape: one entry for each client, with everything that it needs to keep data in the browser and
+// to exchange it with a server. Dexie, Yjs and Automerge work with different stores and servers, so
+// their core is also listed alone. esbuild bundles and minifies all of them in the same way. A wasm
+// module stays a separate file, which is smaller than one inside the JavaScript.
 
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';

@@ -1,6 +1,8 @@
-"""A cluster whose nodes have little memory, page cache included, and what the kernel and the nodes count of their work.
+"""A cluster whose nodes have little memory, page cache included, and what the kernel and the nodes
+count of their work.
 
-It needs Linux, and root or a delegated control group (`BENCH_CGROUP`, a directory with the memory controller).
+It needs Linux, and root or a delegated control group (`BENCH_CGROUP`, a directory with the memory
+controller).
 """
 
 import collections
@@ -76,7 +78,9 @@ class ConfinedServers(Servers):
         )
 
     def load(self, place, records):
-        """Streams pairs of key and JSON into `KEYSPACE` or `KEYSPACE/COLLECTION`. Returns their bytes."""
+        """Streams pairs of key and JSON into `KEYSPACE` or `KEYSPACE/COLLECTION`. Returns their
+        bytes.
+        """
         keyspace, *collection = place.split("/")
         progress, total = self.directory / "import-progress", 0
         progress.unlink(missing_ok=True)
@@ -148,7 +152,9 @@ class ConfinedServers(Servers):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def wait_until(self, condition, seconds=None):
-        """Returns the first true result, or `None` after `seconds`. Without these it fails after two hours."""
+        """Returns the first true result, or `None` after `seconds`. Without these it fails after
+        two hours.
+        """
         began = time.monotonic()
         while not (result := condition()):
             for index in self.running():
@@ -163,7 +169,9 @@ class ConfinedServers(Servers):
         self.wait_until(lambda: all(self.request(index, "/readyz") for index in self.running()))
 
     def is_repaired(self, index):
-        """Returns whether a node has caught up, and has compared all partitions with all other replicas since its start."""
+        """Returns whether a node has caught up, and has compared all partitions with all other
+        replicas since its start.
+        """
         return self.request(index, "/readyz") and not self.metric(
             index, "repair_partitions_never_clean"
         )
@@ -177,9 +185,11 @@ class ConfinedServers(Servers):
 
 
 class SteadyWriter(threading.Thread):
-    """Sends `batch(first)`, `batch(first + 1)` and so on, at most four a second, and repeats each write until it is acknowledged.
+    """Sends `batch(first)`, `batch(first + 1)` and so on, at most four a second, and repeats each
+    write until it is acknowledged.
 
-    A batch maps addresses to JSON, or to `None` for a delete. All batches below `next` are acknowledged.
+    A batch maps addresses to JSON, or to `None` for a delete. All batches below `next` are
+    acknowledged.
     """
 
     def __init__(self, servers, batch, first=0, acknowledged=lambda _next: None):

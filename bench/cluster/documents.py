@@ -1,4 +1,6 @@
-"""`bench/cluster/run documents`: the CPU time of queries by index, of patches and of keeping an index, beside PostgreSQL's."""
+"""`bench/cluster/run documents`: the CPU time of queries by index, of patches and of keeping an
+index, beside PostgreSQL's.
+"""
 
 import statistics
 
@@ -38,7 +40,9 @@ def measure(name, system, records):
 
 
 def compare(name, *loads):
-    """Runs two loads in turn. Each returns the CPU microseconds of an operation. The first round warms the caches."""
+    """Runs two loads in turn. Each returns the CPU microseconds of an operation. The first round
+    warms the caches.
+    """
     rounds = [[load() for load in loads] for _ in range(1 + ROUNDS)][1:]
     first, second = map(statistics.median, zip(*rounds))
     ratios = [one / other for one, other in rounds]

@@ -1,9 +1,12 @@
-"""`bench/cluster/run endurance`: data of ten times the memory goes through failures, growth, backups and restores.
+"""`bench/cluster/run endurance`: data of ten times the memory goes through failures, growth,
+backups and restores.
 
-The *ledger* is a file outside of the cluster. It has the finished phases, a checksum of the loaded records, and the number of
-acknowledged batches of the steady writer, from which each of its keys and values follows.
+The *ledger* is a file outside of the cluster. It has the finished phases, a checksum of the loaded
+records, and the number of acknowledged batches of the steady writer, from which each of its keys
+and values follows.
 
-The records are loaded in the order of their keys, as from a dump. The steady writes fall at random places among them.
+The records are loaded in the order of their keys, as from a dump. The steady writes fall at random
+places among them.
 """
 
 import hashlib
@@ -111,7 +114,9 @@ def run_phase(servers, ledger, title, phase):
 
 
 def batch(number):
-    """Returns 20 new records, and changes and deletes of records from half as far into the run. Their numbers are negative."""
+    """Returns 20 new records, and changes and deletes of records from half as far into the run.
+    Their numbers are negative.
+    """
     records = lambda of: range(-20 * (of + 1), -20 * of)
     *changed, deleted = records(number // 2)[5 * (number % 2) :][:5]
     writes = {one: orders.order(one, version=number) for one in (*records(number), *changed)} | {
@@ -210,7 +215,9 @@ def back_up(servers, repository):
 
 
 def verify(servers, ledger):
-    """Reads all records. Those of the steady writer are compared one by one, and the others by their number and checksum."""
+    """Reads all records. Those of the steady writer are compared one by one, and the others by
+    their number and checksum.
+    """
     expected = {}
     for number in range(ledger["batches"]):
         expected |= {

@@ -1,4 +1,6 @@
-"""Measures what the JSON API costs three nodes: gets with each kind of token, and small writes to large objects."""
+"""Measures what the JSON API costs three nodes: gets with each kind of token, and small writes to
+large objects.
+"""
 
 import base64
 import contextlib
@@ -28,7 +30,9 @@ OBJECTS = {
 
 
 class Connection:
-    """A connection to one node. A request can be sent on each of several before any response is read."""
+    """A connection to one node. A request can be sent on each of several before any response is
+    read.
+    """
 
     def __init__(self, port):
         self.socket = socket.create_connection(("127.0.0.1", port), WAIT_SECONDS)

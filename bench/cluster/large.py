@@ -13,7 +13,8 @@ from confined import ConfinedServers, SteadyWriter, allocated_bytes, require_spa
 from servers import fail
 
 PLACE = "shop/orders"
-# A repair that has not ended after this time is reported as unfinished, with what it has cost until then.
+# A repair that has not ended after this time is reported as unfinished, with what it has cost until
+# then.
 REPAIR_SECONDS = 120
 SLOW_READ_MICROSECONDS = 4000
 SLOW_DISK = """
@@ -113,10 +114,13 @@ def disk(servers, plain_bytes):
 
 
 def repair(servers, records, count):
-    """Lets node 2 miss writes that only anti-entropy with node 0 can find. Returns the bytes read by the side that reads more."""
+    """Lets node 2 miss writes that only anti-entropy with node 0 can find. Returns the bytes read
+    by the side that reads more.
+    """
     servers.end(2, signal.SIGTERM)
     change(servers, records, count)
-    # The exchange with the restarted node makes node 0 flush the writes. Its own restart then ends the handoff.
+    # The exchange with the restarted node makes node 0 flush the writes. Its own restart then ends
+    # the handoff.
     servers.end(1, signal.SIGTERM)
     servers.start(1)
     servers.wait_until(

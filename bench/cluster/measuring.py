@@ -17,7 +17,9 @@ REGIONS_SECONDS = 0.080
 
 @contextlib.contextmanager
 def cluster(binary, count, limits="", under=(), regions=None, settings=""):
-    """Starts a cluster, waits until it accepts requests, and creates the keyspace for `shoal bench`."""
+    """Starts a cluster, waits until it accepts requests, and creates the keyspace for
+    `shoal bench`.
+    """
     directory = pathlib.Path(tempfile.mkdtemp(prefix="shoal-cluster-"))
     servers = Servers(binary, directory, count, limits, under)
     servers.settings = settings
@@ -60,7 +62,9 @@ def bench(servers, *arguments, index=0):
 
 
 def builds_ratios(binary, against):
-    """Returns for puts and gets the ratios of throughput and of CPU time between two builds, one pair for each round."""
+    """Returns for puts and gets the ratios of throughput and of CPU time between two builds, one
+    pair for each round.
+    """
     ratios = {}
     with (
         cluster(binary, 3) as first,

@@ -1,4 +1,6 @@
-"""Measures the bytes that changes of the cluster metadata move between 12 nodes with 1,000 keyspaces."""
+"""Measures the bytes that changes of the cluster metadata move between 12 nodes with 1,000
+keyspaces.
+"""
 
 import concurrent.futures
 import pathlib

@@ -1,7 +1,7 @@
 """Generates orders of a shop: JSON of about 1 KB under random UUIDs.
 
-Each order has two more UUIDs, a telephone number, two times, two to seven of 200,000 articles, and words whose frequencies
-follow Zipf's law. The same number and version always give the same order.
+Each order has two more UUIDs, a telephone number, two times, two to seven of 200,000 articles, and
+words whose frequencies follow Zipf's law. The same number and version always give the same order.
 """
 
 import functools

@@ -1,4 +1,5 @@
-"""`bench/cluster/run queries`: the CPU time of each kind of query over HTTP, in gets, beside PostgreSQL's.
+"""`bench/cluster/run queries`: the CPU time of each kind of query over HTTP, in gets, beside
+PostgreSQL's.
 
 The run fails unless both systems return the same keys.
 """
@@ -20,7 +21,8 @@ PHASE_SECONDS = 0.5
 OWNERS = [3, 14, 15, 92, 65]
 FIRST_KEY = "k0000100"
 
-#: `path` follows `/v1/`. A `body` makes the request a query. The cost of one that `reads_all` rows is given for each 1,000.
+#: `path` follows `/v1/`. A `body` makes the request a query. The cost of one that `reads_all` rows
+#: is given for each 1,000.
 Query = collections.namedtuple("Query", "title path body sql reads_all", defaults=[False])
 
 RANGE = f"WHERE key >= '{FIRST_KEY}' ORDER BY key LIMIT 50"
@@ -139,7 +141,9 @@ def queries(binary, records=4_000, row=None, seconds=30):
 
 
 def generate(count):
-    """Returns documents of 17 fields and about 850 bytes, by key. No two have the same size, and 20 are essential."""
+    """Returns documents of 17 fields and about 850 bytes, by key. No two have the same size, and 20
+    are essential.
+    """
     dice = random.Random(0)
     words = [
         "".join(dice.choices("abcdefghijklmnopqrstuvwxyz", k=dice.randint(3, 9)))
@@ -230,7 +234,9 @@ class Shoal:
         return [row["key"] for page in pages for row in page.get("rows", [page])], examined
 
     def cpu_us(self, query, seconds):
-        """Repeats a query, and returns the CPU time of all nodes for each. The first one fills the caches, and does not count."""
+        """Repeats a query, and returns the CPU time of all nodes for each. The first one fills the
+        caches, and does not count.
+        """
         with self.connect() as connection:
             self.pages(connection, query)
             before, end, count = cpu_us(self.servers), time.monotonic() + seconds, 0

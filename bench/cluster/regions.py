@@ -1,4 +1,6 @@
-"""The ten goals of docs/reference/benchmarks.md#regions. Each function yields what it measures, the figure, and the most that is allowed."""
+"""The ten goals of docs/reference/benchmarks.md#regions. Each function yields what it measures, the
+figure, and the most that is allowed.
+"""
 
 import base64
 import collections
@@ -373,7 +375,9 @@ def changes_of_regions(options):
 
 
 def residency(options):
-    """Links are encrypted, so this counts their bytes. The simulator of goal 9 looks into each message."""
+    """Links are encrypted, so this counts their bytes. The simulator of goal 9 looks into each
+    message.
+    """
     marker, count = base64.urlsafe_b64encode(os.urandom(18)).decode(), 2_000
     with metered_network() as meter, world(options.binary) as cluster:
         cluster.create("homed", "--regions", "eu", "--quorum", "sloppy")
@@ -487,7 +491,9 @@ def consistent_keys(options):
 
 
 def violations(history):
-    """Checks the reads and increments of a number. Their results give the only possible order, which must agree with time."""
+    """Checks the reads and increments of a number. Their results give the only possible order,
+    which must agree with time.
+    """
     number = lambda body: body["value"] if "value" in body else body["values"][0]["json"]
     done = [
         (number(json.loads(response.body)), adds, response)
@@ -566,7 +572,9 @@ def fill(nodes, prefix, count):
 
 
 def at_least_one(ratio):
-    """Returns a number of round trips or of copies. With less than one, the wrong thing was measured."""
+    """Returns a number of round trips or of copies. With less than one, the wrong thing was
+    measured.
+    """
     return (
         ratio if ratio >= 0.99 else fail(f"the check is void: a ratio of {ratio:.2f} is impossible")
     )

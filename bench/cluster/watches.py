@@ -1,4 +1,6 @@
-"""Opens many watches at one node, checks that each hears of a write, and measures the memory and CPU time of the nodes."""
+"""Opens many watches at one node, checks that each hears of a write, and measures the memory and
+CPU time of the nodes.
+"""
 
 import asyncio
 import io
@@ -17,7 +19,8 @@ from servers import ROOT, cpu_seconds, fail, table
 WATCHES_PER_CONNECTION = 10
 # The deadline of a browser's request for changes.
 WAIT_MS = 60_000
-# An idle poll is renewed after 15 s and 75 s, which the warm-up of a third of this covers, and then with this period.
+# An idle poll is renewed after 15 s and 75 s, which the warm-up of a third of this covers, and then
+# with this period.
 RENEWAL_SECONDS = 240
 PATIENCE_SECONDS = 300
 VALUE = "a new value"
@@ -143,7 +146,9 @@ class Watchers:
             writer.close()
 
     async def connect(self):
-        """Opens a WebSocket, and returns its writer. The id of a request is the number of its watch."""
+        """Opens a WebSocket, and returns its writer. The id of a request is the number of its
+        watch.
+        """
         key = "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
         reader, writer = await self.get(
             "/shoal/ws", f"Upgrade: websocket\r\nConnection: Upgrade\r\n{key}"
@@ -188,7 +193,9 @@ def send(writer, kind, request, message):
 
 
 async def frames(reader, writer):
-    """Yields the kind, the request id and the body of each frame on a WebSocket, and responds to pings."""
+    """Yields the kind, the request id and the body of each frame on a WebSocket, and responds to
+    pings.
+    """
     unread = b""
     while True:
         code, length = await reader.readexactly(2)

@@ -29,7 +29,9 @@ Response = collections.namedtuple("Response", "status body began ended")
 
 @contextlib.contextmanager
 def world(binary, regions=REGIONS, in_memory=()):
-    """Starts three nodes in each region; without regions, three nodes. The regions `in_memory` leave the disk to the others."""
+    """Starts three nodes in each region; without regions, three nodes. The regions `in_memory`
+    leave the disk to the others.
+    """
     with contextlib.ExitStack() as stack:
         temporary = lambda parent=None: stack.enter_context(
             tempfile.TemporaryDirectory(prefix="shoal-regions-", dir=parent)
@@ -79,7 +81,9 @@ def world(binary, regions=REGIONS, in_memory=()):
 
 @contextlib.contextmanager
 def metered_network():
-    """Enters a new network namespace. Yields `meter(senders, receivers)`, whose result returns the kernel's count of their UDP bytes since."""
+    """Enters a new network namespace. Yields `meter(senders, receivers)`, whose result returns the
+    kernel's count of their UDP bytes since.
+    """
     libc, chains = ctypes.CDLL(None), itertools.count()
     iptables = lambda *words: subprocess.check_output(["iptables", "--wait", *words], text=True)
     ports = lambda nodes: ",".join(node.address.split(":")[1] for node in nodes)
@@ -117,7 +121,9 @@ class World:
         return [node for node in self.nodes if node.region != region]
 
     def run(self, *arguments, region=None):
-        """Runs a command, which must succeed, in a region or else the first one. Returns its JSON lines."""
+        """Runs a command, which must succeed, in a region or else the first one. Returns its JSON
+        lines.
+        """
         region = region or self.nodes[0].region
         url = f"shoal://{','.join(node.address for node in self.nodes_in(region))}/{self.trust}"
         command = [
@@ -195,7 +201,9 @@ class World:
             os.kill(pid, signal.SIGKILL)
 
     def deprioritize(self, region):
-        """Leaves a region only the processor time that others do not need, as if it had machines of its own."""
+        """Leaves a region only the processor time that others do not need, as if it had machines of
+        its own.
+        """
         for pid in self.pids_in(region):
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with contextlib.suppress(ProcessLookupError):
@@ -260,7 +268,9 @@ def together(work, items):
 
 @contextlib.contextmanager
 def repeating(step, items, pause=0):
-    """Repeats a step for each item in a thread, until the block ends. Yields the growing list of results."""
+    """Repeats a step for each item in a thread, until the block ends. Yields the growing list of
+    results.
+    """
     results, stop = [], threading.Event()
 
     def repeat(item):

@@ -1,8 +1,10 @@
-"""`bench/compare/run --consistent --cpu`: the goals for the nodes' CPU time, each a ratio of two workloads.
+"""`bench/compare/run --consistent --cpu`: the goals for the nodes' CPU time, each a ratio of two
+workloads.
 
-The speed of a shared machine changes by more than the goals allow. So two builds run at the same time, and are counted over
-the same interval. Transactions and puts alternate in short slices instead: beside a second load, transactions get slow enough
-to be hedged, which doubles their cost. Each round has new clusters, so that the rounds are independent.
+The speed of a shared machine changes by more than the goals allow. So two builds run at the same
+time, and are counted over the same interval. Transactions and puts alternate in short slices
+instead: beside a second load, transactions get slow enough to be hedged, which doubles their cost.
+Each round has new clusters, so that the rounds are independent.
 """
 
 import collections
@@ -27,7 +29,8 @@ SLICE_SECONDS = 1
 #: The series that counts the operations of each workload.
 OPERATIONS = {"replace": served("conditional_write"), "get": served("get")}
 RETRIES = 'shoal_conditional_events_total{event="retry"}'
-#: No two clients write one key. So more retries per operation mean that nodes were slow enough for a second proposer to be asked.
+#: No two clients write one key. So more retries per operation mean that nodes were slow enough for
+#: a second proposer to be asked.
 RETRIES_MAX = 0.01
 #: The nodes' CPU time and their restarted Paxos rounds, per successful operation.
 Cost = collections.namedtuple("Cost", "cpu_us retries")
@@ -149,7 +152,9 @@ def simultaneous(systems, mix, options):
 
 
 def summary(ratios, limit):
-    """Returns the cells for a goal. It is undecided if its limit lies in the confidence interval of the mean."""
+    """Returns the cells for a goal. It is undecided if its limit lies in the confidence interval of
+    the mean.
+    """
     mean, count = statistics.mean(ratios), len(ratios)
     margin = STUDENT[: count - 1][-1] * statistics.stdev(ratios) / count**0.5
     verdict = (

@@ -1,4 +1,6 @@
-"""`bench/compare/run --watchers N`: what one write costs when N event streams watch its collection, each on a connection of its own."""
+"""`bench/compare/run --watchers N`: what one write costs when N event streams watch its collection,
+each on a connection of its own.
+"""
 
 import base64
 import contextlib
@@ -84,7 +86,9 @@ def fanout(systems, options):
 
 
 def measure(streams, round_number, options):
-    """Returns the events and the CPU microseconds for each write and watcher, and the median delay in milliseconds."""
+    """Returns the events and the CPU microseconds for each write and watcher, and the median delay
+    in milliseconds.
+    """
     endpoints, processes = streams.system.endpoints, streams.system.processes
     with contextlib.ExitStack() as stack:
         selector = stack.enter_context(selectors.DefaultSelector())
@@ -115,7 +119,9 @@ def measure(streams, round_number, options):
 
 
 def receive(selector, mark):
-    """Reads until each stream has sent `mark`. Returns how often they have, and when the last stream first did."""
+    """Reads until each stream has sent `mark`. Returns how often they have, and when the last
+    stream first did.
+    """
     texts = dict.fromkeys(selector.get_map(), b"")
     waiting, deadline = set(texts), time.monotonic() + WAIT_SECONDS
     while (ready := selector.select(QUIET_SECONDS)) or waiting:

@@ -134,8 +134,8 @@ class Etcd(Peer):
             arguments += ["--listen-client-urls", client, "--advertise-client-urls", client]
             arguments += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
             arguments += ["--initial-cluster", members, "--initial-cluster-state", "new"]
-            # With the default intervals, a busy machine would cause elections, and these would be measured,
-            # too.
+            # With the default intervals, a busy machine would cause elections, and these would be
+            # measured, too.
             arguments += ["--heartbeat-interval", "300", "--election-timeout", "3000"] * (
                 not options.consistent
             )
@@ -354,7 +354,9 @@ class Shoal(Peer):
         )
 
     def outage_seconds(self, options):
-        """Kills a node while each of 64 clients adds to any of 64 keys, and returns the longest time that an addition took."""
+        """Kills a node while each of 64 clients adds to any of 64 keys, and returns the longest
+        time that an addition took.
+        """
         arguments = [
             "bench",
             "--mix",
@@ -379,7 +381,9 @@ class Shoal(Peer):
         )
 
     def blocked_seconds(self):
-        """Starts the killed node, and kills it again while it coordinates transfers. Returns the time until each key has taken a write."""
+        """Starts the killed node, and kills it again while it coordinates transfers. Returns the
+        time until each key has taken a write.
+        """
 
         def write_all(node):
             writes = [{"at": f"cache/bench-number-{n:08}", "add": 0} for n in range(CONTENDED_KEYS)]
@@ -416,7 +420,9 @@ def served(operation):
 
 
 def memory_bytes(pids):
-    """Returns the memory of the processes and their children. A page that several processes share is divided among them."""
+    """Returns the memory of the processes and their children. A page that several processes share
+    is divided among them.
+    """
     total = 0
     for pid in pids:
         for one in [pid, *pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]:

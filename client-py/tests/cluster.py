@@ -19,7 +19,9 @@ PROGRAM = pathlib.Path(os.environ.pop("SHOAL_PROGRAM")).resolve()
 
 
 def start(limits: str = "") -> tuple[Any, str, list[str]]:
-    """Returns the servers, a token with all grants, and the URLs. `limits` has lines for that table of the settings."""
+    """Returns the servers, a token with all grants, and the URLs. `limits` has lines for that table
+    of the settings.
+    """
     directory = tempfile.TemporaryDirectory()
     unittest.addModuleCleanup(directory.cleanup)
     servers = Servers(PROGRAM, pathlib.Path(directory.name), 3, limits)

@@ -1,4 +1,6 @@
-"""Runs the order service of examples/ under `shoal dev chaos`: no article may be lost or sold twice. Part of the release tier."""
+"""Runs the order service of examples/ under `shoal dev chaos`: no article may be lost or sold
+twice. Part of the release tier.
+"""
 
 import collections
 import json
@@ -23,7 +25,9 @@ BEGAN = datetime.now(timezone.utc)
 def shop(
     orders: Orders, customer: str, chaos: "subprocess.Popen[bytes]"
 ) -> collections.Counter[str]:
-    """Places, pays and cancels orders until the faults end. Checks the customer's orders, and counts the outcomes."""
+    """Places, pays and cancels orders until the faults end. Checks the customer's orders, and
+    counts the outcomes.
+    """
     dice, outcomes = random.Random(customer), collections.Counter[str]()
     paid: dict[str, int] = {}
     uncertain = set()

@@ -1,8 +1,11 @@
-"""Random queries on real data, and the rows that SQLite finds for them. `scripts/setup datasets` installs the data.
+"""Random queries on real data, and the rows that SQLite finds for them. `scripts/setup datasets`
+installs the data.
 
-The SQL expresses the rules of docs/guides/documents.md, and shares no code with Shoal: SQLite parses the JSON, compares and sorts.
-Python only adds decimals, which SQLite would round, and cuts out selected fields.
-As a program, `random_queries.py COUNT` prints `[{"name", "rows", "queries": [{"query", "found", "aggregates", "totals"}]}]` for other clients.
+The SQL expresses the rules of docs/guides/documents.md, and shares no code with Shoal: SQLite
+parses the JSON, compares and sorts. Python only adds decimals, which SQLite would round, and cuts
+out selected fields.
+As a program, `random_queries.py COUNT` prints
+`[{"name", "rows", "queries": [{"query", "found", "aggregates", "totals"}]}]` for other clients.
 """
 
 import itertools
@@ -169,7 +172,9 @@ def quoted(text: str) -> str:
 
 @dataclass(frozen=True)
 class Source:
-    """Rows whose keys are made from the field `title`. Queries prefer the paths in `indexed`, and those of the `compound` index."""
+    """Rows whose keys are made from the field `title`. Queries prefer the paths in `indexed`, and
+    those of the `compound` index.
+    """
 
     name: str
     rows: list[Json]

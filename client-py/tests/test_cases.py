@@ -1,8 +1,9 @@
 """Runs cases.json against real nodes, as client-wasm/npm/test/server.test.mjs does.
 
-A step has the `call`, its `args` and `options`, and the expected `result` or the code of the `error`. An expected object names only some
-fields of a result, but all of a `value`. An iteration is a list, and a watch ends with `caught_up` or the kind `until`.
-`as` names a result, and `on` calls the method of an earlier one. Special arguments:
+A step has the `call`, its `args` and `options`, and the expected `result` or the code of the
+`error`. An expected object names only some fields of a result, but all of a `value`. An iteration
+is a list, and a watch ends with `caught_up` or the kind `until`. `as` names a result, and `on`
+calls the method of an earlier one. Special arguments:
 
     "$name.field.0"                                  a part of an earlier result
     {"$bytes": [0, 255]}                             also in results

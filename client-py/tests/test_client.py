@@ -77,7 +77,9 @@ def setUpModule() -> None:
 
 
 def start_again(node: int) -> None:
-    """Starts a node, and waits until it sees all members. Before that, its listings can be incomplete."""
+    """Starts a node, and waits until it sees all members. Before that, its listings can be
+    incomplete.
+    """
     servers.start(node)
     deadline = time.monotonic() + TIMEOUT
     while True:
@@ -88,7 +90,9 @@ def start_again(node: int) -> None:
 
 
 class Lossy(httpx.HTTPTransport):
-    """Loses the responses to those writes for which `loses` returns true. The nodes have stored them."""
+    """Loses the responses to those writes for which `loses` returns true. The nodes have stored
+    them.
+    """
 
     def __init__(self, loses: Callable[[], bool]) -> None:
         super().__init__()

@@ -1,4 +1,6 @@
-"""Tests of files against real nodes. The JavaScript client uses files.json, too: the `rows` that a sweep keeps, and the keys that are `swept`."""
+"""Tests of files against real nodes. The JavaScript client uses files.json, too: the `rows` that a
+sweep keeps, and the keys that are `swept`.
+"""
 
 import asyncio
 import io

@@ -17,7 +17,9 @@ from shoal_client._calls import Await, Call, Cluster, Lock, Sleep, Start
 def time_of_loss(
     seconds: float, timeout: float, delay: Callable[[httpx.Request], float]
 ) -> float | None:
-    """Holds a lock for five leases. Once it is acquired, each response takes `delay` seconds, and other calls hold all they can."""
+    """Holds a lock for five leases. Once it is acquired, each response takes `delay` seconds, and
+    other calls hold all they can.
+    """
     now, order = 0.0, itertools.count()
     losses: list[float] = []
     cluster = Cluster("http://a,http://b,http://c", None, timeout)

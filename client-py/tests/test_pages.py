@@ -1,4 +1,6 @@
-"""Tests how the client follows cursors, with responses that real nodes give only for large data or after failures."""
+"""Tests how the client follows cursors, with responses that real nodes give only for large data or
+after failures.
+"""
 
 import json
 import unittest

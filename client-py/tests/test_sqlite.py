@@ -1,6 +1,8 @@
-"""Compares the results of random queries on three nodes with those of SQLite. Each query runs without indexes, and with them.
+"""Compares the results of random queries on three nodes with those of SQLite. Each query runs
+without indexes, and with them.
 
-The second run has rounds. In each, one node misses writes, and then coordinates queries until read repair has made it current.
+The second run has rounds. In each, one node misses writes, and then coordinates queries until read
+repair has made it current.
 """
 
 import functools
@@ -19,7 +21,8 @@ from random_queries import Dataset, Json, Oracle, datasets, flights, selected, s
 from shoal_client import Address, Client, Operation, ShoalError
 
 IS_RELEASE = os.environ.get("TEST_TIER") == "release"
-#: Each seed draws other rows from the four small datasets. The queries are counted for each seed and dataset.
+#: Each seed draws other rows from the four small datasets. The queries are counted for each seed
+#: and dataset.
 SEEDS_COUNT, QUERIES_COUNT, ROUNDS_COUNT = (2, 1200, 12) if IS_RELEASE else (1, 50, 1)
 LARGE_ROWS_COUNT, LARGE_QUERIES_COUNT = (4000, 400) if IS_RELEASE else (200, 20)
 #: The scopes take turns. A query of a whole keyspace reads all partitions, so those are fewer.
@@ -44,7 +47,9 @@ class Case:
 
 
 class Table:
-    """A dataset in three places: as documents, as plain values, and as both in a keyspace without collections."""
+    """A dataset in three places: as documents, as plain values, and as both in a keyspace without
+    collections.
+    """
 
     def __init__(self, shoal: Client, dataset: Dataset, keyspace: str, queries_count: int) -> None:
         self.shoal, self.dataset, self.keyspace, self.flat = (
@@ -81,7 +86,9 @@ class Table:
             )
 
     def disturb(self) -> None:
-        """Makes some rows wrong: by other values, by additions, by deletes, and by copies under new keys."""
+        """Makes some rows wrong: by other values, by additions, by deletes, and by copies under new
+        keys.
+        """
         rows = self.dataset.rows
         self.changed = self.dataset.random.sample(list(rows), 16)
         swapped, added, deleted, copied = (self.changed[at::4] for at in range(4))
@@ -197,8 +204,11 @@ class Comparison(unittest.TestCase):
         self.assertGreater(self.tally["keys repaired by queries"], 0)
 
     def create_indexes(self, tables: list[Table]) -> None:
-        """Builds from disturbed rows, so the indexes get outdated entries, and must follow later writes."""
-        # To weigh its data for a plan, each node flushes. So most entries are on disk, and those of the later writes in memory.
+        """Builds from disturbed rows, so the indexes get outdated entries, and must follow later
+        writes.
+        """
+        # To weigh its data for a plan, each node flushes. So most entries are on disk, and those of
+        # the later writes in memory.
         self.assertIsNotNone(self.servers.run("--timeout", TIMEOUT, "cluster", "plan"))
         for wait in (False, True):
             for table in tables:
@@ -250,7 +260,9 @@ class Comparison(unittest.TestCase):
         self.tally["keys repaired by queries"] += int(line.split()[-1])
 
     def check(self, case: Case, node: int) -> str | None:
-        """Compares the aggregates and the rows of a query, beginning at a node. Returns the index that it used."""
+        """Compares the aggregates and the rows of a query, beginning at a node. Returns the index
+        that it used.
+        """
         about = f"{case.address} {case.query} {case.aggregates}\n{sql_of(case.query)}"
         options = {"from_" if name == "from" else name: value for name, value in case.query.items()}
         limit, fields, reverse = (

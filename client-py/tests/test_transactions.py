@@ -1,7 +1,8 @@
 """Tests of transactions against a scripted node.
 
-The JavaScript client runs transactions.json, too. A case has the `calls` of a function (`try` is a get whose error is caught), and the
-`exchanges` of actions and responses. It ends with what was `read` or an `error`, and can count the idempotency `keys`.
+The JavaScript client runs transactions.json, too. A case has the `calls` of a function (`try` is a
+get whose error is caught), and the `exchanges` of actions and responses. It ends with what was
+`read` or an `error`, and can count the idempotency `keys`.
 """
 
 import asyncio

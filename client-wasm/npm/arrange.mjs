@@ -1,11 +1,12 @@
-// Renumbers the locals and functions of a WebAssembly module, so that it compresses better. No instruction changes
-// otherwise.
+// Renumbers the locals and functions of a WebAssembly module, so that it compresses better. No
+// instruction changes otherwise.
 //
-// - Locals of one type begin at the same index in all functions, with the frame pointer first. So equal code has equal
-//   bytes, whatever the number of parameters.
+// - Locals of one type begin at the same index in all functions, with the frame pointer first. So
+//   equal code has equal bytes, whatever the number of parameters.
 // - Each function is followed by the most similar one that is left.
 //
-// Anything that this script does not know is an error. Source: the binary format of WebAssembly 2.0.
+// Anything that this script does not know is an error. Source: the binary format of WebAssembly
+// 2.0.
 
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
@@ -15,7 +16,8 @@ const [TYPES, IMPORTS, FUNCTIONS, EXPORTS, ELEMENTS, CODE] = [1, 2, 3, 7, 9, 10]
 const UNCHANGED = [4, 5, 6, 11, 12];
 const [CALL, GLOBAL_GET, I32, I64] = [0x10, 0x23, 0x7f, 0x7e];
 const FIRST_LOCAL = { [I32]: 6, [I64]: 20 };
-// Similarity counts the shared sequences of this many bytes, except very common ones. Earlier functions count less.
+// Similarity counts the shared sequences of this many bytes, except very common ones. Earlier
+// functions count less.
 const [GRAM_BYTES, COMMON_FUNCTIONS, DECAY] = [6, 300, 0.6];
 
 const [file] = process.argv.slice(2);

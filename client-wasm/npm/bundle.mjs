@@ -1,5 +1,6 @@
-// Bundles the scripts of a directory into a few small files. A page loads `index.js` and `shared.js`, which has
-// nothing that only optional entry points import. Comments, spaces and long local names are removed.
+// Bundles the scripts of a directory into a few small files. A page loads `index.js` and
+// `shared.js`, which has nothing that only optional entry points import. Comments, spaces and long
+// local names are removed.
 
 import {
   readFileSync,
@@ -16,7 +17,8 @@ import { rolldown } from 'rolldown';
 const { exports } = JSON.parse(readFileSync(join(import.meta.dirname, 'package.json')));
 const ENTRIES = [...JSON.stringify(exports).match(/[\w-]+(?=\.js")/g), 'sandbox'].sort();
 const ELSEWHERE = [/^node:/, 'react', 'ws', 'yjs', /engine_inline/];
-// Node.js prints the source line of an uncaught error, which here is a whole file, unless the line has this text.
+// Node.js prints the source line of an uncaught error, which here is a whole file, unless the line
+// has this text.
 const NO_SOURCE_LINE = '/*node-do-not-add-exception-line*/';
 // The scripts that throw the errors of the client for servers.
 const OF_SERVERS = /^(server\.js$|server\/|http\/)/;

@@ -1,6 +1,8 @@
-// Adds to a build what nodes send: the npm package, and compressed copies of the files that pages load without a bundler.
+// Adds to a build what nodes send: the npm package, and compressed copies of the files that pages
+// load without a bundler.
 //
-// Invariant: equal files give equal bytes, whatever their dates and modes are, because lock files have the package's hash.
+// Invariant: equal files give equal bytes, whatever their dates and modes are, because lock files
+// have the package's hash.
 
 import { execFileSync } from 'node:child_process';
 import {

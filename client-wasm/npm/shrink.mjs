@@ -1,10 +1,12 @@
-// Removes from the WebAssembly module and its script what no page needs, before `wasm-opt` and compression.
+// Removes from the WebAssembly module and its script what no page needs, before `wasm-opt` and
+// compression.
 //
-// - Texts of panics, because a browser has no place to show them. The functions that only panics call get the body
-//   `unreachable`, so that `wasm-opt` can remove the code that formats these texts. A panic still ends the module.
+// - Texts of panics, because a browser has no place to show them. The functions that only panics
+//   call get the body `unreachable`, so that `wasm-opt` can remove the code that formats these
+//   texts. A panic still ends the module.
 // - Names of source files.
-// - Parts of the script for other ways to load the module, for old browsers, and for engines that are freed by
-//   hand.
+// - Parts of the script for other ways to load the module, for old browsers, and for engines that
+//   are freed by hand.
 // - The random letters at the end of import names, because they cannot be compressed.
 
 import { readFileSync, writeFileSync } from 'node:fs';

@@ -1,4 +1,6 @@
-"""Runs the README's transcript on the running compose cluster, as node/tests/readme.rs does on `shoal dev`."""
+"""Runs the README's transcript on the running compose cluster, as node/tests/readme.rs does on
+`shoal dev`.
+"""
 
 import os
 import pathlib

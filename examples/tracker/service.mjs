@@ -1,4 +1,5 @@
-// Numbers the issues of each project, and frees abandoned uploads. It can stop at any moment, and run twice.
+// Numbers the issues of each project, and frees abandoned uploads. It can stop at any moment, and
+// run twice.
 
 import { Client } from 'shoal-client/server';
 

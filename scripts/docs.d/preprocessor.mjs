@@ -1,7 +1,9 @@
 // A preprocessor of mdBook that makes the links of the repository work in the site.
 //
-// It adds the decision records, and a page for each file or directory outside of docs/ that a page links to.
-// Shape: mdBook writes [context, book] to standard input, and reads the changed book. A `file` is a path from the root.
+// It adds the decision records, and a page for each file or directory outside of docs/ that a page
+// links to.
+// Shape: mdBook writes [context, book] to standard input, and reads the changed book. A `file` is a
+// path from the root.
 
 import { execFileSync } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
@@ -63,7 +65,10 @@ function chaptersOf(items) {
     .filter((page) => page.path);
 }
 
-/** Returns the path in the site for a link in the file `from`, and adds the page if it lies outside of docs/. */
+/**
+ * Returns the path in the site for a link in the file `from`, and adds the page if it lies outside
+ * of docs/.
+ */
 function resolve(from, link) {
   let file = join(dirname(from), link, '.');
   if (GENERATED[file]) return GENERATED[file];
@@ -75,7 +80,10 @@ function resolve(from, link) {
   return sitePath(file);
 }
 
-/** Returns where a file lies in the site. Source files and `.github` lose their dots, because web servers hide files such as `.env`. */
+/**
+ * Returns where a file lies in the site. Source files and `.github` lose their dots, because web
+ * servers hide files such as `.env`.
+ */
 function sitePath(file) {
   const page = file.replace(/README\.md$/, 'index.md');
   if (file.startsWith('docs/')) return relative('docs', page);

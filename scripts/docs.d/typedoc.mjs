@@ -1,4 +1,5 @@
-// Writes the reference of the JavaScript client into the directory in the argument: one module for each import of the package.
+// Writes the reference of the JavaScript client into the directory in the argument: one module for
+// each import of the package.
 
 import { readFileSync } from 'node:fs';
 import { basename } from 'node:path';

@@ -1,4 +1,6 @@
-"""A Helm release in a namespace of its own, and a client that writes to it. Both work only inside of `run`."""
+"""A Helm release in a namespace of its own, and a client that writes to it. Both work only inside
+of `run`.
+"""
 
 import http.client
 import itertools
@@ -192,7 +194,9 @@ class Release:
         return self.kubectl("exec", "-i", pod, "--", "shoal", *arguments, input=input)
 
     def request(self, host, method, path, body=None):
-        """Sends one request over a new connection. A pod's IP address must have a certificate for the Service."""
+        """Sends one request over a new connection. A pod's IP address must have a certificate for
+        the Service.
+        """
         connection = http.client.HTTPConnection(host, 7400, timeout=30)
         try:
             connection.connect()
@@ -244,8 +248,10 @@ def is_ready(pod):
 
 
 class Writer(threading.Thread):
-    """Writes up to 20 new keys a second through the Service until the end of its `with` block, and never retries.
-    Every other write has a new connection. The rest share one, which stays open for as long as the node allows."""
+    """Writes up to 20 new keys a second through the Service until the end of its `with` block, and
+    never retries. Every other write has a new connection. The rest share one, which stays open for
+    as long as the node allows.
+    """
 
     def __init__(self, release):
         super().__init__()

@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Scenarios for the Helm chart, which `run` starts. Each installs its own release, so one failure causes no other."""
+"""Scenarios for the Helm chart, which `run` starts. Each installs its own release, so one failure
+causes no other.
+"""
 
 import contextlib
 import json
@@ -73,7 +75,9 @@ class Cluster(unittest.TestCase):
 
     @contextlib.contextmanager
     def writing(self):
-        """Checks that no write during the block fails or is lost, and that all replicas are complete in the end."""
+        """Checks that no write during the block fails or is lost, and that all replicas are
+        complete in the end.
+        """
         with Writer(self.release) as writer:
             yield
         with self.subTest():

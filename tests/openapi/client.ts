@@ -1,4 +1,5 @@
-// Uses a node through a client that was generated from the node's own OpenAPI document. `run` compiles and starts it.
+// Uses a node through a client that was generated from the node's own OpenAPI document. `run`
+// compiles and starts it.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

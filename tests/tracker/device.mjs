@@ -1,4 +1,5 @@
-// Browsers and their tabs, used through what a person sees. $TRACKER_BROWSER is `chromium` (the default) or `firefox`.
+// Browsers and their tabs, used through what a person sees. $TRACKER_BROWSER is `chromium` (the
+// default) or `firefox`.
 
 import assert from 'node:assert/strict';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -34,7 +35,8 @@ const BROWSERS = {
   }),
 };
 
-// Starts a browser with a new profile, behind `network` if that is given. On a busy machine a browser can crash at its start.
+// Starts a browser with a new profile, behind `network` if that is given. On a busy machine a
+// browser can crash at its start.
 export async function device(network, attempts = 3) {
   const options = BROWSERS[process.env.TRACKER_BROWSER ?? 'chromium'](network?.port);
   try {
@@ -97,7 +99,8 @@ export class Tab {
     return this.page.$eval(selector, (element, property) => element[property], property);
   }
 
-  // Clicks the button or link with this text; with `row`, the one in the list item that contains that text.
+  // Clicks the button or link with this text; with `row`, the one in the list item that contains
+  // that text.
   async click(text, row = '') {
     await this.page.bringToFront();
     const click = (text, row) => {

@@ -1,6 +1,8 @@
-// The network of one device: a SOCKS5 proxy (RFC 1928) that reaches only this machine, and can cut connections.
+// The network of one device: a SOCKS5 proxy (RFC 1928) that reaches only this machine, and can cut
+// connections.
 //
-// The offline mode of a browser leaves open sockets alone. Behind a proxy, browsers use WebSockets instead of WebTransport.
+// The offline mode of a browser leaves open sockets alone. Behind a proxy, browsers use WebSockets
+// instead of WebTransport.
 
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';

@@ -1,6 +1,8 @@
-// Starts `shoal dev` with the policy of examples/tracker, and builds and serves a copy of that application.
+// Starts `shoal dev` with the policy of examples/tracker, and builds and serves a copy of that
+// application.
 //
-// If $TRACKER_CONTAINERS names the containers of n1 to n3, the running compose cluster is used instead, and $SHOAL_TOKEN is its admin's.
+// If $TRACKER_CONTAINERS names the containers of n1 to n3, the running compose cluster is used
+// instead, and $SHOAL_TOKEN is its admin's.
 
 import { execFile, execFileSync, spawn } from 'node:child_process';
 import {
@@ -47,7 +49,8 @@ class ComposeCluster extends Cluster {
   }
 }
 
-// Returns the server of the built files. They lie in the directory of the cluster, and are deleted with it.
+// Returns the server of the built files. They lie in the directory of the cluster, and are deleted
+// with it.
 export async function serve(cluster) {
   const root = join(cluster.directory, 'tracker');
   cpSync(EXAMPLE, root, {
@@ -55,7 +58,8 @@ export async function serve(cluster) {
     filter: (path) => !['node_modules', 'dist', 'shoal-dev'].includes(basename(path)),
   });
 
-  // The client comes from a node. The other packages are those of scripts/setup, so no registry is needed.
+  // The client comes from a node. The other packages are those of scripts/setup, so no registry is
+  // needed.
   const client = join(root, 'node_modules/shoal-client');
   mkdirSync(client, { recursive: true });
   for (const name of readdirSync(join(EXAMPLE, 'node_modules'))) {

@@ -1,6 +1,8 @@
-// Three users work with examples/tracker in real browsers, on three real nodes. Each chapter continues the one before it.
+// Three users work with examples/tracker in real browsers, on three real nodes. Each chapter
+// continues the one before it.
 //
-// Ada has two tabs. Her network and Ben's can be cut. Cy is connected directly, and so can use WebTransport.
+// Ada has two tabs. Her network and Ben's can be cut. Cy is connected directly, and so can use
+// WebTransport.
 
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

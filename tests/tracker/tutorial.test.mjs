@@ -1,6 +1,7 @@
 // Compares the code in docs/getting-started/tutorial.md with examples/tracker.
 //
-// Shape: a link to a file stands before each block. The block is the whole file, or with "From" some lines of it.
+// Shape: a link to a file stands before each block. The block is the whole file, or with "From"
+// some lines of it.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -1,5 +1,5 @@
-// The page of `../large.mjs` with Yjs. Yjs has no queries, so the page finds its rows in one pass, and a change only has
-// to reach an observer.
+// The page of `../large.mjs` with Yjs. Yjs has no queries, so the page finds its rows in one pass,
+// and a change only has to reach an observer.
 
 import { IndexeddbPersistence } from 'y-indexeddb';
 import { WebsocketProvider } from 'y-websocket';

@@ -1,4 +1,5 @@
-// A server for y-websocket, with its documents in memory. It runs in a worker, and posts its address.
+// A server for y-websocket, with its documents in memory. It runs in a worker, and posts its
+// address.
 
 import { parentPort, workerData } from 'node:worker_threads';
 import { createDecoder, readVarUint } from 'lib0/decoding';

@@ -1,4 +1,6 @@
-"""Combines the aggregates of pages (docs/reference/rules/queries.md#aggregates). A sum is rounded once, at the end."""
+"""Combines the aggregates of pages (docs/reference/rules/queries.md#aggregates). A sum is rounded
+once, at the end.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,8 @@ class Aggregates:
     """The number of matching rows, and their aggregates by path."""
 
     count: int
-    #: Of the numbers; 0 if there are none. It is an `int` if the exact sum is whole, or else the nearest `float`: 0.1 and 0.2 give 0.3.
+    #: Of the numbers; 0 if there are none. It is an `int` if the exact sum is whole, or else the
+    #: nearest `float`: 0.1 and 0.2 give 0.3.
     sum: dict[str, int | float]
     #: In the order `False`, `True`, numbers, texts; `None` if there is no such value.
     min: dict[str, Any]

@@ -1,4 +1,6 @@
-"""Sends a batch: one request for each area of its keyspaces, because other nodes may serve each. This module does no I/O."""
+"""Sends a batch: one request for each area of its keyspaces, because other nodes may serve each.
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,9 @@ def send_batch(
     read: Callable[[Json], T],
     parameters: Json,
 ) -> Call[list[T | ShoalError]]:
-    """Returns a result for each item. The error of a request is raised only if that request had all items."""
+    """Returns a result for each item. The error of a request is raised only if that request had all
+    items.
+    """
 
     def read_all(sent: list[Json], responses: list[Json]) -> list[T | ShoalError]:
         successes = (None, "not_found") if repeat == "reads" else (None,)

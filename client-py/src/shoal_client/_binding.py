@@ -19,7 +19,9 @@ T = TypeVar("T")
 
 
 class method(Generic[P, T]):
-    """Makes a call into a method that returns its result for `Client`, and a coroutine for `AsyncClient`."""
+    """Makes a call into a method that returns its result for `Client`, and a coroutine for
+    `AsyncClient`.
+    """
 
     def __init__(self, begin: Callable[Concatenate[Any, P], Call[T]]) -> None:
         @wraps(begin)
@@ -44,7 +46,9 @@ class method(Generic[P, T]):
 
 
 class generator(Generic[P, T]):
-    """Makes pages into a method that yields their rows: for `for` with `Client`, and for `async for` with `AsyncClient`."""
+    """Makes pages into a method that yields their rows: for `for` with `Client`, and for
+    `async for` with `AsyncClient`.
+    """
 
     def __init__(self, begin: Callable[Concatenate[Any, P], Pages[T] | Items[T]]) -> None:
         @wraps(begin)

@@ -1,9 +1,11 @@
-"""Decides what to send, and when to send it again. This module does no I/O, so both clients share it.
+"""Decides what to send, and when to send it again. This module does no I/O, so both clients share
+it.
 
-Shape: a *call* is a generator. It yields steps, and the client performs each one and sends its result back.
+Shape: a *call* is a generator. It yields steps, and the client performs each one and sends its
+result back.
 Source: docs/design/requests.md#retries, and docs/reference/http.md for the numbers of a session.
-Invariants: a write that may be stored is never reported as refused. A write without a number is not repeated once it may be
-stored. A session's number is never used for two operations.
+Invariants: a write that may be stored is never reported as refused. A write without a number is not
+repeated once it may be stored. A session's number is never used for two operations.
 """
 
 from __future__ import annotations
@@ -38,7 +40,8 @@ RETRYABLE = {
     "connect",
     "protocol",
 }
-#: The refusals of a region that has stored nothing. A batch that gets no other results moves to the next one.
+#: The refusals of a region that has stored nothing. A batch that gets no other results moves to the
+#: next one.
 UNSERVED = {"unavailable", "wrong_region"}
 #: The errors that a read may have only because of the level `each`.
 TOO_HIGH = {"unavailable", "needs_index", "bad_query"}
@@ -65,21 +68,26 @@ VERDICTS = {*UNMET, "refused", "conflict"}
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
 ATTEMPT_PART = 0.3
-#: An attempt of a transaction may take at least this long, because it may have to wait for a coordinator that has died.
+#: An attempt of a transaction may take at least this long, because it may have to wait for a
+#: coordinator that has died.
 TRANSACTION_SECONDS = 3
 #: The node gets this part of an attempt's time, so that its response still arrives.
 NODE_PART = 0.9
-#: Most requests in flight, without those of watches and held locks. The pool of httpx becomes very slow with hundreds.
+#: Most requests in flight, without those of watches and held locks. The pool of httpx becomes very
+#: slow with hundreds.
 REQUESTS_MAX = 20
 TIMEOUT_MAX_SECONDS = 24 * 3600
 PAUSE_FIRST_SECONDS = 0.025
 PAUSE_MAX_SECONDS = 1.0
-#: A session is replaced after this time, or when it has written this many keys. Nodes accept it for at least two days.
+#: A session is replaced after this time, or when it has written this many keys. Nodes accept it for
+#: at least two days.
 SESSION_SECONDS = 24 * 3600
 SESSION_KEYS_MAX = 65_536
-#: The settings of a keyspace are fetched again after this time, because another one may have taken its name.
+#: The settings of a keyspace are fetched again after this time, because another one may have taken
+#: its name.
 SETTINGS_SECONDS = 60
-#: Longest wait for the round trips of all nodes, and the time between two checks of the nodes that have failed.
+#: Longest wait for the round trips of all nodes, and the time between two checks of the nodes that
+#: have failed.
 MEASURE_SECONDS = 1.5
 CHECK_SECONDS = 10
 
@@ -95,9 +103,11 @@ class Request:
     body: bytes = b""
     #: The effect of sending it twice.
     repeat: Literal["reads", "counts_once", "counts_again"] = "reads"
-    #: Set by the holder of a lock. Such a request waits for no other call, and its attempts are timed by the lease.
+    #: Set by the holder of a lock. Such a request waits for no other call, and its attempts are
+    #: timed by the lease.
     lease_seconds: float | None = None
-    #: Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
+    #: Whether a read ends at the first `unavailable`, because its caller can go on with one
+    #: replica.
     can_fall_back: bool = False
     #: Whether a read only prepares a write.
     is_for_write: bool = False
@@ -126,7 +136,9 @@ class Request:
         return self.method in ("PUT", "DELETE") and self.path.startswith(("groups/", "users/"))
 
     def again(self) -> Request:
-        """Returns the request for a new connection. If a NAT has dropped one idle connection, it has probably dropped all."""
+        """Returns the request for a new connection. If a NAT has dropped one idle connection, it
+        has probably dropped all.
+        """
         return replace(self, headers={**self.headers, "Connection": "close"})
 
 
@@ -192,7 +204,9 @@ def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]
 
 @dataclass
 class Session:
-    """A session, with the number of its last write to each key. `None`: that write may be in flight, so the key needs another session."""
+    """A session, with the number of its last write to each key. `None`: that write may be in
+    flight, so the key needs another session.
+    """
 
     name: str
     began: float
@@ -281,7 +295,9 @@ class Cluster:
             raise ShoalError("config", f"invalid request: {error}") from error
 
     def may_go_on(self, error: ShoalError, failures_count: int) -> bool:
-        """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts, or another region."""
+        """Returns whether a further attempt may succeed. Another node may have a certificate that
+        this client trusts, or another region.
+        """
         return (
             is_retryable(error)
             or error.code in ("untrusted", "wrong_region")
@@ -289,7 +305,9 @@ class Cluster:
         )
 
     def pause_after(self, node: int, failures_count: int) -> float:
-        """Turns to the node after this one. Returns how long to wait: not at all until each node was tried."""
+        """Turns to the node after this one. Returns how long to wait: not at all until each node
+        was tried.
+        """
         self.node = (node + 1) % len(self.urls)
         rounds = failures_count // len(self.urls)
         return (
@@ -309,7 +327,9 @@ class Cluster:
         )
 
     def locate(self, address: str, deadline: float) -> Call[None]:
-        """Learns the regions of the nodes and of a keyspace, before any of its data is sent. Only the first measurement is waited for."""
+        """Learns the regions of the nodes and of a keyspace, before any of its data is sent. Only
+        the first measurement is waited for.
+        """
         if address and self.regions.are_named is None:
             yield from self.settings_of(address, deadline)
         if not self.regions.are_named:
@@ -328,7 +348,9 @@ class Cluster:
             yield from self.find_nodes(address.split("/")[0], settings["regions"], deadline)
 
     def find_nodes(self, keyspace: str, area: Sequence[str], deadline: float) -> Call[None]:
-        """Adds the nodes of a confined keyspace to the URLs. Other nodes name them when they refuse a listing, which carries no data."""
+        """Adds the nodes of a confined keyspace to the URLs. Other nodes name them when they refuse
+        a listing, which carries no data.
+        """
         release = yield from hold("urls", deadline)
         try:
             if not self.regions.reaches(area):
@@ -350,7 +372,9 @@ class Cluster:
             release()
 
     def measure_all(self, deadline: float) -> Call[None]:
-        """Measures the nodes that have never responded. Waits for them for at most half of the time that is left."""
+        """Measures the nodes that have never responded. Waits for them for at most half of the time
+        that is left.
+        """
         now, pending = time.monotonic(), {*range(len(self.urls))} - {*self.regions.measured}
         for node in [*pending]:
             yield Start(self.measure(node, pending))
@@ -359,7 +383,9 @@ class Cluster:
         self.regions.rank()
 
     def measure(self, node: int, pending: set[int]) -> Call[None]:
-        """Notes the region and the round trip of a node. The first of two requests opens the connection."""
+        """Notes the region and the round trip of a node. The first of two requests opens the
+        connection.
+        """
         for _ in range(2):
             began = time.monotonic()
             response = yield Send(self.prepare(Request("GET", "/healthz"), node, MEASURE_SECONDS))
@@ -438,7 +464,8 @@ class Cluster:
             error, failures_count = failure.error, len(failed)
             self.regions.note(request.address, error.problem, is_write=False)
             if error.code == "wrong_region" and request.address:
-                # The keyspace has moved. Further attempts follow it, and the next call fetches its settings.
+                # The keyspace has moved. Further attempts follow it, and the next call fetches its
+                # settings.
                 name = request.address.split("/")[0]
                 self.settings[name] = (
                     0,
@@ -464,7 +491,9 @@ class Cluster:
         raise UnknownOutcome(str(error)) if may_be_stored else error
 
     def probe(self, request: Request, node: int, seconds: float) -> Call[Failure | None]:
-        """Checks that a node responds at all, before it gets a write that cannot be repeated at another one (docs/decisions/0062)."""
+        """Checks that a node responds at all, before it gets a write that cannot be repeated at
+        another one (docs/decisions/0062).
+        """
         if len(self.urls) == 1:
             return None
         probe = Request("GET", "/healthz")
@@ -479,7 +508,9 @@ class Cluster:
         return failure and Failure(failure.error)
 
     def doubted(self, request: Request, node: int) -> set[str]:
-        """Returns the keyspaces of a read that have forgotten writes which the region of a node may lack."""
+        """Returns the keyspaces of a read that have forgotten writes which the region of a node may
+        lack.
+        """
         if (
             not self.regions.are_named
             or request.is_write
@@ -498,7 +529,9 @@ class Cluster:
     def attempt_at_each(
         self, request: Request, node: int, seconds: float, read: Callable[[Any], T]
     ) -> Call[T | Failure]:
-        """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with `stale` once."""
+        """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with
+        `stale` once.
+        """
 
         def read_all(document: Any) -> T | Failure:
             refused = (
@@ -523,9 +556,11 @@ class Cluster:
     def carry(
         self, scan: Request, node: int, seconds: float, deadline: float
     ) -> Call[Failure | None]:
-        """Brings the client's writes to the region of a scan or a query, by reading their keys there.
+        """Brings the client's writes to the region of a scan or a query, by reading their keys
+        there.
 
-        Those that cannot be fetched fail it once, or the last writes to a lost region would stop all queries.
+        Those that cannot be fetched fail it once, or the last writes to a lost region would stop
+        all queries.
         """
         region = self.regions.serving(node)
         missing, stale = (
@@ -573,7 +608,9 @@ class Cluster:
     def attempt(
         self, request: Request, node: int, seconds: float, read: Callable[[Any], T]
     ) -> Call[T | Failure]:
-        """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
+        """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails,
+        the response is not Shoal's.
+        """
         if request.path.startswith(("data/", "query/", "batch", "transaction")):
             request = replace(
                 request,
@@ -637,7 +674,9 @@ class Cluster:
         return self.settings[name][1]
 
     def write(self, request: Request, deadline: float) -> Call[Written]:
-        """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its path."""
+        """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its
+        path.
+        """
         settings = yield from self.settings_of(request.path.removeprefix("data/"), deadline)
         if settings.get("consistent"):
             return Written.decided(
@@ -660,8 +699,11 @@ class Cluster:
             return (yield from self.write_in_session(request, deadline))
 
     def decide(self, request: Request, deadline: float, read: Callable[[Any], int]) -> Call[int]:
-        """Sends a write to a consistent keyspace until there is a verdict. Its idempotency key makes it count once."""
-        # A slot takes one write to a key at a time. A lock has one holder, so holders need not wait for theirs.
+        """Sends a write to a consistent keyspace until there is a verdict. Its idempotency key
+        makes it count once.
+        """
+        # A slot takes one write to a key at a time. A lock has one holder, so holders need not wait
+        # for theirs.
         release = (
             _nothing
             if request.lease_seconds
@@ -741,7 +783,9 @@ class Failure:
 
     @staticmethod
     def of(response: httpx.Response | httpx.RequestError) -> Failure | None:
-        """Returns the failure that a response stands for; `None` if it is a success, or says that a key is absent."""
+        """Returns the failure that a response stands for; `None` if it is a success, or says that a
+        key is absent.
+        """
         if isinstance(response, httpx.LocalProtocolError):
             return Failure(ShoalError("config", f"invalid request: {response}"))
         if isinstance(response, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(
@@ -784,7 +828,9 @@ class Failure:
 
     @staticmethod
     def foreign(response: httpx.Response) -> Failure:
-        """Returns the failure for a response of another program. A proxy may have passed the request on."""
+        """Returns the failure for a response of another program. A proxy may have passed the
+        request on.
+        """
         detail = f"{response.request.url.netloc.decode()}: the response {response.status_code} is not from a node of Shoal"
         return Failure(ShoalError("protocol", detail), True)
 

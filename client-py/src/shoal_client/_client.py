@@ -30,17 +30,20 @@ T = TypeVar("T")
 
 
 class Client(Methods):
-    """A client of the cluster with the `shoal://` URL that `shoal connect-info` prints. Threads can share it.
+    """A client of the cluster with the `shoal://` URL that `shoal connect-info` prints. Threads can
+    share it.
 
     `timeout` is the longest duration of a call in seconds, retries included.
 
-    If the URLs lead to several regions, the client uses `region`, or else the nearest one that stores the keyspace. It moves to the
-    next one when that fails, unless `failover` is false, and returns after a healthy minute.
+    If the URLs lead to several regions, the client uses `region`, or else the nearest one that
+    stores the keyspace. It moves to the next one when that fails, unless `failover` is false, and
+    returns after a healthy minute.
 
-    `urls` can also name nodes or proxies, as in `"https://n1:7400,https://n2:7400"`. The rest applies only to such URLs.
-    `ca` is the file that `shoal connect-info --ca` prints.
-    The proxies of the environment are used, except for loopback addresses and for `http://` with a token. A `transport` replaces the
-    client's own connections; it must not limit their number, because each watch keeps one.
+    `urls` can also name nodes or proxies, as in `"https://n1:7400,https://n2:7400"`. The rest
+    applies only to such URLs. `ca` is the file that `shoal connect-info --ca` prints.
+    The proxies of the environment are used, except for loopback addresses and for `http://` with a
+    token. A `transport` replaces the client's own connections; it must not limit their number,
+    because each watch keeps one.
     """
 
     def __init__(
@@ -75,10 +78,12 @@ class Client(Methods):
         return Files(self._cluster, self._run, path)
 
     def transaction(self, function: Callable[[Transaction], T]) -> T:
-        """Calls `function`, commits its writes if no key that it has read has changed, and returns its result.
+        """Calls `function`, commits its writes if no key that it has read has changed, and returns
+        its result.
 
-        Otherwise it calls `function` again, so that must have no other effects. If `function` raises, nothing is written.
-        Raises as `commit` does. The client's `timeout` applies to each request, and ends the repetitions with `conflict`.
+        Otherwise it calls `function` again, so that must have no other effects. If `function`
+        raises, nothing is written. Raises as `commit` does. The client's `timeout` applies to each
+        request, and ends the repetitions with `conflict`.
         """
         return cast(
             T,
@@ -101,12 +106,13 @@ class Client(Methods):
     ) -> Generator[Change, None, None]:
         """Yields the content of a collection or a keyspace, and then every change.
 
-        `below` includes the collections below the named one. With `initial=False`, a new watch skips the content, and begins with
-        `caught_up`. The content still follows `restarted`.
+        `below` includes the collections below the named one. With `initial=False`, a new watch
+        skips the content, and begins with `caught_up`. The content still follows `restarted`.
 
-        Store `change.position` after the work for a change, and pass it as `position` to continue there; the last changes may come again.
-        The watch leaves a node that stops, hangs or is cut off. It raises the reason if no node has served it for `timeout` seconds,
-        `keyspace_gone` if the keyspace is dropped, and `limit` if no node has capacity for another watch.
+        Store `change.position` after the work for a change, and pass it as `position` to continue
+        there; the last changes may come again. The watch leaves a node that stops, hangs or is cut
+        off. It raises the reason if no node has served it for `timeout` seconds, `keyspace_gone` if
+        the keyspace is dropped, and `limit` if no node has capacity for another watch.
         """
         watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
         self._run(self._cluster.locate(watch.address, self._cluster.deadline()))
@@ -133,11 +139,13 @@ class Client(Methods):
         wait: float = math.inf,
         on_lost: Callable[[], object] | None = None,
     ) -> Generator[Lease, None, None]:
-        """Holds a lock in a consistent keyspace during a `with` block. A thread renews its lease of `seconds`.
+        """Holds a lock in a consistent keyspace during a `with` block. A thread renews its lease of
+        `seconds`.
 
-        Readers of the key see the JSON value `holder`. Raises `held` if the lock is still taken after `wait` seconds, and `not_held`
-        at the end of the block if the lease was lost. Another thread then calls `on_lost`: at once if a node refuses a renewal, and
-        a tenth of the lease before its end if none succeeds. A `KeyboardInterrupt` at any point releases the lock.
+        Readers of the key see the JSON value `holder`. Raises `held` if the lock is still taken
+        after `wait` seconds, and `not_held` at the end of the block if the lease was lost. Another
+        thread then calls `on_lost`: at once if a node refuses a renewal, and a tenth of the lease
+        before its end if none succeeds. A `KeyboardInterrupt` at any point releases the lock.
         """
         self._follow_fork()
         lease, pid = Lease(self._cluster, address, seconds, on_lost), os.getpid()
@@ -166,7 +174,8 @@ class Client(Methods):
             lease._check()
             yield lease
         finally:
-            # Python handles signals only around calls and in loops, so nothing may precede these two lines.
+            # Python handles signals only around calls and in loops, so nothing may precede these
+            # two lines.
             lease._is_left = True
             left.put(None)
             # The keeper does not run in a forked child, or while the interpreter ends.
@@ -186,7 +195,9 @@ class Client(Methods):
         self._cluster.restart()
 
     def _follow_fork(self) -> None:
-        """Gives a child process its own connections and session. With those of its parent, its writes would count as repetitions."""
+        """Gives a child process its own connections and session. With those of its parent, its
+        writes would count as repetitions.
+        """
         if self._pid != os.getpid():
             self._open()
 
@@ -312,9 +323,11 @@ class AsyncClient(Methods):
         wait: float = math.inf,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncGenerator[Lease, None]:
-        """The same as `Client.lock`, for `async with`. A task renews the lease, so the block must not block the event loop.
+        """The same as `Client.lock`, for `async with`. A task renews the lease, so the block must
+        not block the event loop.
 
-        A cancellation at any point releases the lock. `on_lost` runs in the event loop; it can be the `cancel` of the holder's task.
+        A cancellation at any point releases the lock. `on_lost` runs in the event loop; it can be
+        the `cancel` of the holder's task.
         """
         self._follow_loop()
         lease, task, keepers = (
@@ -337,7 +350,8 @@ class AsyncClient(Methods):
                         else self._perform(step, held)
                     )
                 except asyncio.CancelledError:
-                    # `asyncio.run` cancels all tasks at its end, and waits for them. The keeper must outlive the holder's task.
+                    # `asyncio.run` cancels all tasks at its end, and waits for them. The keeper
+                    # must outlive the holder's task.
                     if task:
                         task.add_done_callback(leave)
                     if isinstance(step, Sleep):
@@ -405,7 +419,8 @@ class AsyncClient(Methods):
                 return await self._http.send(step.request)
             except httpx.RequestError as error:
                 return error
-        # Calls wait in order, and each holds a lock until its deadline at most. So this wait is bounded by the timeout.
+        # Calls wait in order, and each holds a lock until its deadline at most. So this wait is
+        # bounded by the timeout.
         lock = self._locks.setdefault(step.name, asyncio.Semaphore(step.count))
         await lock.acquire()
         return _release(lock, held)

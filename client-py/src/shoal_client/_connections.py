@@ -1,8 +1,9 @@
 """The HTTP connections of a client.
 
-Shape: there are two pools. Calls reuse the connections of one. In the other, each stream and each request with
-`Connection: close` gets a new connection.
-Invariants: no request waits for a connection; `REQUESTS_MAX` limits calls only. No proxy of the environment can read a token.
+Shape: there are two pools. Calls reuse the connections of one. In the other, each stream and each
+request with `Connection: close` gets a new connection.
+Invariants: no request waits for a connection; `REQUESTS_MAX` limits calls only. No proxy of the
+environment can read a token.
 """
 
 from __future__ import annotations
@@ -94,7 +95,8 @@ def pool_options(
             else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         )
 
-    # A node accepts a token without TLS only from its own machine, by whatever name the client knows it.
+    # A node accepts a token without TLS only from its own machine, by whatever name the client
+    # knows it.
     direct = [
         url
         for url in urls

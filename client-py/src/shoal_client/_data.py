@@ -21,7 +21,8 @@ T = TypeVar("T")
 Element = str | int | bytes
 Json = dict[str, Any]
 
-#: Begins a text that stands for a number while `json` handles it. It is random, so no value can imitate it.
+#: Begins a text that stands for a number while `json` handles it. It is random, so no value can
+#: imitate it.
 _MARK = secrets.token_hex(16)
 
 
@@ -29,7 +30,8 @@ _MARK = secrets.token_hex(16)
 class Address:
     """A keyspace, a collection or a key, from its parts: `Address("app", "users", name)`.
 
-    Methods also take a string such as `"app/users/ada"`, which is split at each slash. Use an `Address` if a part comes from a user.
+    Methods also take a string such as `"app/users/ada"`, which is split at each slash. Use an
+    `Address` if a part comes from a user.
     """
 
     _path: str
@@ -56,13 +58,17 @@ class Address:
 
 @dataclass(frozen=True)
 class Operation:
-    """A change of one key. A removal takes away what its replica holds, or with `after` only what a read has seen."""
+    """A change of one key. A removal takes away what its replica holds, or with `after` only what a
+    read has seen.
+    """
 
     document: Json
 
     @staticmethod
     def put(value: Any) -> Operation:
-        """Writes a JSON value. In a keyspace with siblings, it replaces other values only with `after`."""
+        """Writes a JSON value. In a keyspace with siblings, it replaces other values only with
+        `after`.
+        """
         return Operation({"put": value})
 
     @staticmethod
@@ -101,14 +107,18 @@ class Operation:
         return Operation({"flag": on})
 
     def at(self, field: str, *inner: str) -> Operation:
-        """Returns the operation for a field of a map: `Operation.counter_add(1).at("milk", "wanted")`."""
+        """Returns the operation for a field of a map:
+        `Operation.counter_add(1).at("milk", "wanted")`.
+        """
         return Operation({**self.document, "path": [*self.document.get("path", []), field, *inner]})
 
     def after(self, read: Entry | Document) -> Operation:
-        """Returns the operation that replaces or removes only what `read` has seen, and keeps its lifetime.
+        """Returns the operation that replaces or removes only what `read` has seen, and keeps its
+        lifetime.
 
-        It raises `counter_changed` if it cannot tell which additions `read` has seen; read again, or subtract. In an expiring
-        keyspace, a delete also hides the values that were written before it.
+        It raises `counter_changed` if it cannot tell which additions `read` has seen; read again,
+        or subtract. In an expiring keyspace, a delete also hides the values that were written
+        before it.
         """
         check_after(read)
         # To a node, a removal with the context `none` means all content.
@@ -164,7 +174,9 @@ class Content:
 
     @property
     def siblings(self) -> list[Any]:
-        """All concurrent values of a register: JSON values, or bytes. Raises `wrong_type` for other types."""
+        """All concurrent values of a register: JSON values, or bytes. Raises `wrong_type` for other
+        types.
+        """
         values = self._member("register", "values", [])
         return [
             value["json"] if "json" in value else base64.b64decode(value["base64"])
@@ -173,7 +185,8 @@ class Content:
 
     @property
     def value(self) -> Any:
-        """A register's value, an `int`, a `bool`, a `set`, or a `dict` for a map; `None` if there is no content.
+        """A register's value, an `int`, a `bool`, a `set`, or a `dict` for a map; `None` if there
+        is no content.
 
         Raises `siblings` if a register has several values.
         """
@@ -191,7 +204,9 @@ class Content:
 
     @property
     def expires_at(self) -> float | None:
-        """When the last value of a register expires, in seconds since 1970; `None` if one never does, and for other content."""
+        """When the last value of a register expires, in seconds since 1970; `None` if one never
+        does, and for other content.
+        """
         ends = [
             value.get("expires_at")
             for document in self.documents
@@ -200,7 +215,9 @@ class Content:
         return max(ends) / 1000 if ends and all(ends) else None
 
     def at(self, *fields: str) -> Content:
-        """Returns the content of a map field. Raises `wrong_type` if the path leads through another type."""
+        """Returns the content of a map field. Raises `wrong_type` if the path leads through another
+        type.
+        """
         if not fields:
             return self
         found = self._member("map", "value", {}).get(fields[0], [])
@@ -230,7 +247,9 @@ class Entry(Content):
 
     @property
     def expires_at(self) -> float | None:
-        """When the document or the last value of the register expires, in seconds since 1970; `None` for never."""
+        """When the document or the last value of the register expires, in seconds since 1970;
+        `None` for never.
+        """
         end = (self.lifetime or {}).get("expires_at")
         return None if end is None else end / 1000
 
@@ -285,12 +304,15 @@ class Written:
 
 @dataclass(frozen=True)
 class Change:
-    """An event of a watch. After `restarted`, changes may have been missed, and all current content follows."""
+    """An event of a watch. After `restarted`, changes may have been missed, and all current content
+    follows.
+    """
 
     kind: Literal["changed", "deleted", "caught_up", "restarted"]
     #: Absent, except after `changed`. It names the key after `deleted`, too.
     entry: Entry
-    #: Where `watch` can continue once the work for this event and all earlier ones is done. That of a keyspace is some kilobytes long.
+    #: Where `watch` can continue once the work for this event and all earlier ones is done. That of
+    #: a keyspace is some kilobytes long.
     position: str = field(repr=False)
 
 
@@ -358,7 +380,9 @@ def encode_json(value: Any) -> bytes:
 
 
 def _checked(value: Any) -> Any:
-    """Refuses the keys that `json` would turn into texts, and marks the numbers that it would round."""
+    """Refuses the keys that `json` would turn into texts, and marks the numbers that it would
+    round.
+    """
     if isinstance(value, dict):
         for name in value:
             if not isinstance(name, str):
@@ -379,12 +403,16 @@ def decode_name(name: Any) -> Any:
 
 
 def decode_json(text: str | bytes) -> Any:
-    """Parses a response that contains values. An integer that is too large for Python's `int` becomes a `Decimal`."""
+    """Parses a response that contains values. An integer that is too large for Python's `int`
+    becomes a `Decimal`.
+    """
     return json.loads(text, parse_int=_integer, parse_float=_fraction)
 
 
 class _Rounded(float):
-    """A number that was read with more digits than a `float` has. It is written back with all of them."""
+    """A number that was read with more digits than a `float` has. It is written back with all of
+    them.
+    """
 
     digits: str
 

@@ -19,12 +19,14 @@ class Document:
     key: str | bytes
     #: Plain JSON. A counter is a number, a set a list, and a flag `True`.
     value: Any
-    #: All concurrent values of each path that has several. `value` shows the last one. The path `""` is the whole key.
+    #: All concurrent values of each path that has several. `value` shows the last one. The path
+    #: `""` is the whole key.
     conflicts: dict[str, list[Any]]
     #: The same as in an `Entry`.
     context: str = field(repr=False)
     version: int | None
-    #: When it and its fields expire, in the form of the JSON API; `None` if nothing does. A write `after` this read keeps it.
+    #: When it and its fields expire, in the form of the JSON API; `None` if nothing does. A write
+    #: `after` this read keeps it.
     lifetime: Json | None = field(default=None, repr=False)
 
     @property
@@ -51,12 +53,15 @@ class Document:
 
 @dataclass(frozen=True)
 class Projection:
-    """The selected fields of a row. It cannot be the `after` of a write, which would replace fields that were not read."""
+    """The selected fields of a row. It cannot be the `after` of a write, which would replace fields
+    that were not read.
+    """
 
     #: The same as in a `Document`.
     collection: str | bytes | None
     key: str | bytes
-    #: Plain JSON, nested as in the row: `{"customer": {"city": "Oslo"}}`. Fields that the row lacks are left out.
+    #: Plain JSON, nested as in the row: `{"customer": {"city": "Oslo"}}`. Fields that the row lacks
+    #: are left out.
     fields: Any
 
     @staticmethod
@@ -96,7 +101,9 @@ class Index:
 
 
 def encode_patch(changes: Json) -> Json | list[Json]:
-    """Returns a merge patch as it is, and one with an `Operation` as a list of parts. Raises `value` for anything else."""
+    """Returns a merge patch as it is, and one with an `Operation` as a list of parts. Raises
+    `value` for anything else.
+    """
     if not isinstance(changes, dict):
         raise ShoalError("value", f"a patch must be a dict, not a {type(changes).__name__}")
     try:

@@ -1,7 +1,8 @@
 """Files, stored as chunks in ordinary keys.
 
-Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted before them. Each request can be repeated.
-The *stem* begins all keys of a file. Its id is the stem and a digest.
+Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted
+before them. Each request can be repeated. The *stem* begins all keys of a file. Its id is the stem
+and a digest.
 """
 
 from __future__ import annotations
@@ -29,15 +30,19 @@ CHUNK_BYTES = 256 * 1024
 FILE_BYTES_MAX = 4096 * CHUNK_BYTES
 BINARY = "application/octet-stream"
 KEY = re.compile("(?P<stem>[^~]*[0-9a-f]{32})(~(?P<upload>[0-9a-f]{20})~[0-9a-f]{4})?")
-#: The ages in days at which an upload may be committed, and at which a sweep spares it. The gaps keep the two apart.
+#: The ages in days at which an upload may be committed, and at which a sweep spares it. The gaps
+#: keep the two apart.
 COMMIT_DAYS, SPARED_DAYS = (-0.5, 3), (-1, 7)
-#: A node reads the values also for a listing of keys, so a long page would read the chunks that a walk wants to skip.
+#: A node reads the values also for a listing of keys, so a long page would read the chunks that a
+#: walk wants to skip.
 WALK_KEYS = 16
 
 
 @dataclass(frozen=True)
 class FileInfo:
-    """A stored file. `size` is in bytes. `name` and `type` are as the uploader gave them: do not trust them."""
+    """A stored file. `size` is in bytes. `name` and `type` are as the uploader gave them: do not
+    trust them.
+    """
 
     id: str
     name: str
@@ -46,7 +51,9 @@ class FileInfo:
 
 
 class FileMethods:
-    """A malformed id raises `bad_request`, and a key with other content `wrong_type`. The client's `timeout` applies to each request."""
+    """A malformed id raises `bad_request`, and a key with other content `wrong_type`. The client's
+    `timeout` applies to each request.
+    """
 
     _awaits = False
 
@@ -64,9 +71,11 @@ class FileMethods:
         type: str = BINARY,
         prefix: str = "",
     ) -> Call[FileInfo]:
-        """Stores a new file, with one chunk of 256 KiB in memory at a time. Its id begins with `prefix`.
+        """Stores a new file, with one chunk of 256 KiB in memory at a time. Its id begins with
+        `prefix`.
 
-        Raises `limit` above 1 GiB, and `bad_request` in a keyspace that cannot hold files. After an error it tries to delete what it has sent.
+        Raises `limit` above 1 GiB, and `bad_request` in a keyspace that cannot hold files. After an
+        error it tries to delete what it has sent.
         """
         if not (_is_text(name, 1024) and _is_text(type, 256)):
             raise ShoalError(
@@ -109,7 +118,9 @@ class FileMethods:
 
     @method
     def get(self, id: str) -> Call[bytes]:
-        """Returns the content of a file. Raises `not_found`, or `incomplete` if a chunk is missing or wrong."""
+        """Returns the content of a file. Raises `not_found`, or `incomplete` if a chunk is missing
+        or wrong.
+        """
         chunks, content = Items(self._keys.chunks(id), bytes), io.BytesIO()
         while chunks.has_more:
             content.writelines((yield from chunks.next()).rows)
@@ -143,7 +154,9 @@ class FileMethods:
 
     @method
     def sweep(self, *, prefix: str = "") -> Call[int]:
-        """Deletes the chunks that belong to no file and are over 7 days old, and returns their number. It needs all regions."""
+        """Deletes the chunks that belong to no file and are over 7 days old, and returns their
+        number. It needs all regions.
+        """
         now_ms, count = (yield from self._keys.now_ms()), 0
 
         def visit(run: Run) -> Call[None]:
@@ -167,7 +180,9 @@ class Files(FileMethods):
 
 
 class AsyncFiles(FileMethods):
-    """The same for asyncio. `put` reads its source in the event loop. If it is cancelled, its chunks stay until a `sweep`."""
+    """The same for asyncio. `put` reads its source in the event loop. If it is cancelled, its
+    chunks stay until a `sweep`.
+    """
 
     _awaits = True
 
@@ -256,7 +271,9 @@ class FileKeys:
                 raise
 
     def read(self, key: str, level: str | None = None) -> Call[Any]:
-        """Returns the JSON or the bytes of a register, no bytes for other content, and `None` for an absent key."""
+        """Returns the JSON or the bytes of a register, no bytes for other content, and `None` for
+        an absent key.
+        """
         headers = self.cluster.regions.own_write(self._address(key), "Shoal-Context")
         record = yield from self._send("GET", key, {"level": level}, headers=headers)
         value = record.get("values", [{}])[0]
@@ -349,7 +366,9 @@ class FileKeys:
 
 
 def _read_chunk(source: IO[bytes]) -> bytes:
-    """Reads until a chunk is full or the source ends. A pipe can return fewer bytes than were asked for."""
+    """Reads until a chunk is full or the source ends. A pipe can return fewer bytes than were asked
+    for.
+    """
     chunk = b""
     while len(chunk) < CHUNK_BYTES:
         piece = source.read(CHUNK_BYTES - len(chunk)) if hasattr(source, "read") else None

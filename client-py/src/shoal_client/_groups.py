@@ -1,6 +1,8 @@
-"""The methods for users and groups. Their results are the JSON of the API (docs/reference/http.md#groups).
+"""The methods for users and groups. Their results are the JSON of the API
+(docs/reference/http.md#groups).
 
-Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts once.
+Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts
+once.
 """
 
 from __future__ import annotations
@@ -23,12 +25,16 @@ class Groups:
 
     @method
     def me(self) -> Call[Json]:
-        """Returns the caller's `user`, `issuer` and `email`, which are `None` for a service, and its `grants` outside of groups."""
+        """Returns the caller's `user`, `issuer` and `email`, which are `None` for a service, and
+        its `grants` outside of groups.
+        """
         return self._ask(Request("GET", "me"), "grants")
 
     @method
     def create_group(self, kind: str, *, nonce: str | None = None) -> Call[Json]:
-        """Returns a new group with its `id`. That of a service has no members. The same `nonce` of 32 hex digits gives the same group."""
+        """Returns a new group with its `id`. That of a service has no members. The same `nonce` of
+        32 hex digits gives the same group.
+        """
         body = encode_json(
             {"kind": kind, "nonce": secrets.token_hex(16) if nonce is None else nonce}
         )
@@ -58,7 +64,9 @@ class Groups:
     def invite(
         self, group: str, role: str, *, email: str | None = None, expires_in: int | None = None
     ) -> Call[Json]:
-        """Returns the `id` and the `code` of an invitation for one person, valid for `expires_in` seconds (default and limit: 7 days)."""
+        """Returns the `id` and the `code` of an invitation for one person, valid for `expires_in`
+        seconds (default and limit: 7 days).
+        """
         secret = secrets.token_hex(16)
         invited = yield from self._change_group(
             "POST",
@@ -83,14 +91,18 @@ class Groups:
 
     @generator
     def users(self, *, search: str | None = None, email: str | None = None) -> Pages[Json]:
-        """Yields the `user`, `issuer`, `subject`, `name` and `email` of users who have logged in. Nobody has verified `name`."""
+        """Yields the `user`, `issuer`, `subject`, `name` and `email` of users who have logged in.
+        Nobody has verified `name`.
+        """
         return _Listing(
             self._cluster, Request("GET", "users", {"search": search, "email": email}), "users"
         )
 
     @method
     def user_id(self, issuer: str, subject: str) -> Call[str]:
-        """Returns the id of a user, also before the first login. `issuer` is its name in the policy."""
+        """Returns the id of a user, also before the first login. `issuer` is its name in the
+        policy.
+        """
         if not isinstance(issuer, str) or not isinstance(subject, str):
             raise ShoalError("config", "the issuer and the subject must be text")
         found = yield from self._ask(
@@ -163,7 +175,9 @@ class _Listing(Pages[Json]):
 
 
 def _having(response: Json, member: str) -> Json:
-    """Returns a response with this member. One without it is the problem `not_found`, or is not from a node."""
+    """Returns a response with this member. One without it is the problem `not_found`, or is not
+    from a node.
+    """
     if member not in response:
         raise error_of(response)
     return response

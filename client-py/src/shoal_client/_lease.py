@@ -1,9 +1,11 @@
 """Leases on locks (docs/guides/consistent.md#locks).
 
-Shape: one call, `Lease._keep`, acquires, renews and releases a lock. It runs in a thread or task of its own, the *keeper*. The
-holder only tells the keeper that it has left, so no cancellation of the holder falls between a request and its response.
+Shape: one call, `Lease._keep`, acquires, renews and releases a lock. It runs in a thread or task of
+its own, the *keeper*. The holder only tells the keeper that it has left, so no cancellation of the
+holder falls between a request and its response.
 Source: docs/decisions/0062.
-Invariant: the holder counts its lease from before it asked for it, so the lease ends here before it ends at any node.
+Invariant: the holder counts its lease from before it asked for it, so the lease ends here before it
+ends at any node.
 """
 
 from __future__ import annotations
@@ -25,7 +27,8 @@ from ._errors import ShoalError
 RENEWAL_PART = 1 / 3
 #: While no renewal has succeeded, a further one begins after each such part of the lease.
 HEDGE_PART = 0.1
-#: A lease that was not renewed counts as lost after this part. The rest is the holder's time to stop.
+#: A lease that was not renewed counts as lost after this part. The rest is the holder's time to
+#: stop.
 HELD_PART = 0.9
 #: Longest mean pause between two attempts to acquire a lock.
 WAIT_SECONDS_MAX = 1.0
@@ -34,7 +37,8 @@ WAIT_SECONDS_MAX = 1.0
 class Lease:
     """A lock that this client has acquired.
 
-    A process can stand still between a check of `is_held` and its next write. So pass `fence` with everything that the lock protects.
+    A process can stand still between a check of `is_held` and its next write. So pass `fence` with
+    everything that the lock protects.
     """
 
     def __init__(
@@ -65,7 +69,9 @@ class Lease:
 
     @property
     def is_held(self) -> bool:
-        """Whether this client can be sure of the lock for at least a tenth of the lease. If not, the holder must stop working."""
+        """Whether this client can be sure of the lock for at least a tenth of the lease. If not,
+        the holder must stop working.
+        """
         return not self._is_left and not self._error and self._seconds_until(HELD_PART) > 0
 
     def _check(self) -> None:
@@ -73,7 +79,9 @@ class Lease:
             raise self._error
 
     def _keep(self, holder: Any, wait: float, on_acquired: Callable[[], object]) -> Call[None]:
-        """Holds the lock until the holder has left, which must end the present `Sleep`. Stores its error for `_check`."""
+        """Holds the lock until the holder has left, which must end the present `Sleep`. Stores its
+        error for `_check`.
+        """
         try:
             yield from self._acquire(holder, time.monotonic() + wait)
             on_acquired()
@@ -114,7 +122,9 @@ class Lease:
                 yield Sleep(max(0, min(pause, give_up_at - time.monotonic())))
 
     def _hold(self) -> Call[None]:
-        """Starts renewals until the lease is left or lost. It waits for none of them, so a silent one delays nothing."""
+        """Starts renewals until the lease is left or lost. It waits for none of them, so a silent
+        one delays nothing.
+        """
         while self.is_held:
             if (pause := self._seconds_until(RENEWAL_PART)) > 0:
                 yield Sleep(pause)
@@ -128,7 +138,9 @@ class Lease:
             self._lose(self._obstacle or "this process was paused or too busy to renew it in time")
 
     def _renew(self, since: float, attempts: Iterator[tuple[int, int]]) -> Call[None]:
-        """Tries nodes until the lease that began at `since` is renewed. Concurrent renewals share the numbers and nodes of `attempts`."""
+        """Tries nodes until the lease that began at `since` is renewed. Concurrent renewals share
+        the numbers and nodes of `attempts`.
+        """
         request = Request("POST", self._path, body=encode_json({"renew": self.fence}))
         while (
             (seconds := self._seconds_until(HELD_PART)) > 0

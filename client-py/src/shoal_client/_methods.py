@@ -43,9 +43,11 @@ CLEAR_KEYS_MAX = 500
 
 
 class Methods(Queries, Groups):
-    """Each method raises `ShoalError`. `r`, `w` and `level` replace the settings of the keyspace, and `expires_in` is in seconds.
+    """Each method raises `ShoalError`. `r`, `w` and `level` replace the settings of the keyspace,
+    and `expires_in` is in seconds.
 
-    A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the read `after`, or else the keyspace's `ttl`.
+    A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the
+    read `after`, or else the keyspace's `ttl`.
     """
 
     _awaits = False
@@ -75,10 +77,12 @@ class Methods(Queries, Groups):
         fence: int | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
-        """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen, or else the present content.
+        """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen,
+        or else the present content.
 
-        Later patches can add to its integers and lists. With `after`, it raises `counter_changed` if it cannot tell which additions were read.
-        In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
+        Later patches can add to its integers and lists. With `after`, it raises `counter_changed`
+        if it cannot tell which additions were read. In a consistent keyspace, `after` and `fence`
+        are conditions, as for `put`.
         """
         operation = Operation({"document": value})
         return self._change(
@@ -103,14 +107,17 @@ class Methods(Queries, Groups):
         fence: int | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
-        """Changes up to 256 fields of a document in one write, which counts once as that of `apply` does.
+        """Changes up to 256 fields of a document in one write, which counts once as that of `apply`
+        does.
 
-        `changes` is a JSON merge patch (RFC 7396): a dict changes inner fields, `None` removes, and other values replace. A value can
-        also be an `Operation`, or a list of them for a set: `{"edits": Operation.counter_add(1), "note": Operation.put(None)}`.
-        A patch creates an absent document; under `delete_wins` it raises `not_found`. A plain value, as `put` writes it, is `wrong_type`.
+        `changes` is a JSON merge patch (RFC 7396): a dict changes inner fields, `None` removes, and
+        other values replace. A value can also be an `Operation`, or a list of them for a set:
+        `{"edits": Operation.counter_add(1), "note": Operation.put(None)}`. A patch creates an
+        absent document; under `delete_wins` it raises `not_found`. A plain value, as `put` writes
+        it, is `wrong_type`.
 
-        A consistent keyspace takes no `Operation`, but conditions: `after` and `fence` as for `put`, and `where` as for `find`,
-        which raises `unmatched` or `absent`.
+        A consistent keyspace takes no `Operation`, but conditions: `after` and `fence` as for
+        `put`, and `where` as for `find`, which raises `unmatched` or `absent`.
         """
         condition = {} if where is None else {"where": where}
         operation = Operation({"patch": encode_patch(changes), **condition})
@@ -143,10 +150,12 @@ class Methods(Queries, Groups):
         fence: int | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
-        """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value.
+        """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has
+        seen, or else the present value.
 
-        In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer as `after` has seen it. With a
-        lock's `fence`, it raises `fenced` if the key was written with a greater one.
+        In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer
+        as `after` has seen it. With a lock's `fence`, it raises `fenced` if the key was written
+        with a greater one.
         """
         check_after(after)
         deadline = yield from self._wait_for_key(address)
@@ -183,15 +192,18 @@ class Methods(Queries, Groups):
         w: int | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
-        """Reads the siblings of a register, and replaces them by the result of `merge`. Without `expires_in` it keeps their `expires_at`.
+        """Reads the siblings of a register, and replaces them by the result of `merge`. Without
+        `expires_in` it keeps their `expires_at`.
 
-        A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost. In a
-        consistent keyspace, `merge` gets no value or one, and is called again. With `w=1` and no quorum, it gets what one replica has.
+        A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the
+        two writes is lost. In a consistent keyspace, `merge` gets no value or one, and is called
+        again. With `w=1` and no quorum, it gets what one replica has.
         """
         deadline = yield from self._wait_for_key(address)
         conflict = yield from self._conflict_at(address, deadline)
         is_consistent = conflict is None
-        # Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
+        # Without siblings, the write replaces values that a weak read has missed. So the caller
+        # must ask for it.
         may_be_weak = conflict == "siblings" or not is_consistent and w is not None
         while True:
             seen = yield from (
@@ -239,7 +251,8 @@ class Methods(Queries, Groups):
         fence: int | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
-        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a read would show.
+        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a
+        read would show.
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
@@ -254,7 +267,9 @@ class Methods(Queries, Groups):
         expires_in: int | None = None,
         expires_at: float | None = None,
     ) -> Call[int]:
-        """Writes a JSON value into an absent key of a consistent keyspace, or raises `exists`. Returns its version."""
+        """Writes a JSON value into an absent key of a consistent keyspace, or raises `exists`.
+        Returns its version.
+        """
         return self._decide(
             address, {"put": value}, "version", _expiry(expires_in, expires_at), if_absent=True
         )
@@ -270,7 +285,9 @@ class Methods(Queries, Groups):
         expires_at: float | None = None,
         fence: int | None = None,
     ) -> Call[int]:
-        """Writes a JSON value if the key still has `version`, or raises `changed` or `absent`. Returns the new version."""
+        """Writes a JSON value if the key still has `version`, or raises `changed` or `absent`.
+        Returns the new version.
+        """
         return self._decide(
             address,
             {"put": value, "if_version": version},
@@ -289,7 +306,9 @@ class Methods(Queries, Groups):
         most: int | None = None,
         fence: int | None = None,
     ) -> Call[int]:
-        """Adds to a number in a consistent keyspace, or raises `too_little` or `too_much`. Returns the result."""
+        """Adds to a number in a consistent keyspace, or raises `too_little` or `too_much`. Returns
+        the result.
+        """
         return self._decide(address, {"add": by}, "value", least=least, most=most, fence=fence)
 
     @method
@@ -302,11 +321,14 @@ class Methods(Queries, Groups):
     def commit(
         self, actions: Sequence[Json], *, idempotency_key: str | None = None
     ) -> Call[list[ActionResult]]:
-        """Applies up to 100 actions on different keys of consistent keyspaces, all or none. Returns their results in order.
+        """Applies up to 100 actions on different keys of consistent keyspaces, all or none. Returns
+        their results in order.
 
-        An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}` (docs/guides/transactions.md). Its `expires_at` is in seconds.
-        Raises `refused` if conditions do not hold, which the error's `unmet` lists, and `conflict` if the keys stay busy.
-        After an `UnknownOutcome`, pass the same actions and its `problem["idempotency_key"]` within a minute to learn the outcome.
+        An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}`
+        (docs/guides/transactions.md). Its `expires_at` is in seconds. Raises `refused` if
+        conditions do not hold, which the error's `unmet` lists, and `conflict` if the keys stay
+        busy. After an `UnknownOutcome`, pass the same actions and its `problem["idempotency_key"]`
+        within a minute to learn the outcome.
         """
         return each((yield from perform(self._cluster, actions, idempotency_key)), ActionResult.of)
 
@@ -326,7 +348,9 @@ class Methods(Queries, Groups):
         quorum: Quorum | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
-        """Applies an operation. It counts once, however often the client has to send it, unless the result says `at_least_once`."""
+        """Applies an operation. It counts once, however often the client has to send it, unless the
+        result says `at_least_once`.
+        """
         request = _post(
             address, operation, {"expires_in": expires_in, "w": w, "level": level, "quorum": quorum}
         )
@@ -363,7 +387,8 @@ class Methods(Queries, Groups):
         w: int | None = None,
         level: Level | None = None,
     ) -> Call[list[Written | ShoalError]]:
-        """Applies up to 1,000 independent operations with one request. Returns an acknowledgement or an error for each.
+        """Applies up to 1,000 independent operations with one request. Returns an acknowledgement
+        or an error for each.
 
         They have no session, so the request is not repeated once it may be stored.
         """
@@ -403,9 +428,11 @@ class Methods(Queries, Groups):
         prefix: str | None = None,
         level: Level | None = None,
     ) -> Call[list[CollectionSize]]:
-        """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content.
+        """Lists the collections of a keyspace with their sizes, in no particular order. The nodes
+        read all of their content.
 
-        `below` restricts the list to that collection and those below it, and needs only the right to read these.
+        `below` restricts the list to that collection and those below it, and needs only the right
+        to read these.
         """
         name = Address.path_of(Address(keyspace))
         parameters: Json = {"below": below, "prefix": prefix, "level": level, "limit": 1000}
@@ -440,10 +467,12 @@ class Methods(Queries, Groups):
         w: int | None = None,
         level: Level | None = None,
     ) -> Call[int]:
-        """Deletes the keys of a collection or keyspace, or those with a prefix, and returns their number. `dry_run` only counts them.
+        """Deletes the keys of a collection or keyspace, or those with a prefix, and returns their
+        number. `dry_run` only counts them.
 
         `below` includes the collections below the named one.
-        After an error some keys may be deleted; call it again to delete the rest. Listing the keys needs a read quorum, whatever `w` is.
+        After an error some keys may be deleted; call it again to delete the rest. Listing the keys
+        needs a read quorum, whatever `w` is.
         """
         keyspace = Address.path_of(address).split("/")[0]
         listing = scanning(address, below, keys=True, level=level, **key_range(prefix, None, None))
@@ -472,7 +501,9 @@ class Methods(Queries, Groups):
     def _delete_all(
         self, items: list[Json], w: int | None, level: Level | None = None
     ) -> Call[None]:
-        """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
+        """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for
+        the client's timeout.
+        """
         deadline = self._cluster.deadline()
         while items:
             results = yield from send_batch(
@@ -502,9 +533,11 @@ class Methods(Queries, Groups):
         consistent: bool = False,
         **settings: Any,
     ) -> Call[None]:
-        """Creates a keyspace, or raises `keyspace_exists`. It needs either `conflict` or `consistent=True`.
+        """Creates a keyspace, or raises `keyspace_exists`. It needs either `conflict` or
+        `consistent=True`.
 
-        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max`, `no_dictionary`, `regions`, `confined`, `area` and `level`.
+        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max`, `no_dictionary`,
+        `regions`, `confined`, `area` and `level`.
         """
         kind = {"consistent": consistent, **({"conflict": conflict} if conflict else {})}
         return self._change_keyspace("PUT", name, encode_json({**kind, **settings}))
@@ -515,7 +548,9 @@ class Methods(Queries, Groups):
         return self._change_keyspace("DELETE", name, b"")
 
     def _wait_for_key(self, address: Address | str) -> Call[float]:
-        """Waits until this client's earlier writes to a key have ended. Returns the deadline of the call."""
+        """Waits until this client's earlier writes to a key have ended. Returns the deadline of the
+        call.
+        """
         deadline = self._cluster.deadline()
         yield from hold(f"data/{Address.path_of(address)}", deadline)
         return deadline
@@ -528,7 +563,9 @@ class Methods(Queries, Groups):
         parameters: Json,
         fence: int | None,
     ) -> Call[Written]:
-        """Applies an operation after a read: with its context, or in a consistent keyspace with its version."""
+        """Applies an operation after a read: with its context, or in a consistent keyspace with its
+        version.
+        """
         check_after(after)
         deadline = yield from self._wait_for_key(address)
         if after and (yield from self._conflict_at(address, deadline)) is not None:
@@ -585,7 +622,9 @@ class Methods(Queries, Groups):
     def _read_before_write(
         self, address: Address | str, deadline: float, w: int | None, level: Level | None = None
     ) -> Call[Entry]:
-        """A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time."""
+        """A weak or sloppy write reads one replica as soon as a node reports that it lacks a
+        quorum, or after half of its time.
+        """
         settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
         usual = settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]
         is_relaxed = (
@@ -598,7 +637,8 @@ class Methods(Queries, Groups):
             until = (time.monotonic() + deadline) / 2 if is_relaxed else deadline
             return (yield from self._cluster.request(request, until, Entry.of_response))
         except ShoalError as error:
-            # After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
+            # After `stale`, an earlier write is in a region that cannot be reached. This one
+            # becomes its sibling.
             if not (
                 is_relaxed
                 and is_retryable(error)
@@ -631,7 +671,9 @@ class Methods(Queries, Groups):
 
 
 def _written(response: Json) -> Written:
-    """Reads the response to a write in a batch. That of a consistent keyspace does not count its acks, so this assumes the fewest."""
+    """Reads the response to a write in a batch. That of a consistent keyspace does not count its
+    acks, so this assumes the fewest.
+    """
     return (
         Written.decided(response["version"], 1) if "version" in response else Written.of(response)
     )
@@ -656,7 +698,9 @@ def _post(address: Address | str, operation: Operation, parameters: Json) -> Req
 def _with_terms(
     request: Request, unchanged: Entry | Document | None, fence: int | None = None
 ) -> Request:
-    """Adds the conditions that a key is still as it was read, and has seen no greater fencing token."""
+    """Adds the conditions that a key is still as it was read, and has seen no greater fencing
+    token.
+    """
     headers = {"Shoal-Fence": str(fence)} if fence is not None else {}
     if unchanged:
         headers |= (

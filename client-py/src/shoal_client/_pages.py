@@ -1,6 +1,7 @@
 """Follows the cursor of a scan or a query. This module does no I/O.
 
-Shape: a node bounds the work of each response, so a response can be short or empty and still have a cursor.
+Shape: a node bounds the work of each response, so a response can be short or empty and still have a
+cursor.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ class Page(Generic[T]):
     """A part of the result of a scan or a query."""
 
     rows: list[T]
-    #: Continues the same scan or query, in any client. It is safe in a URL. `None` after the last page, which can be empty.
+    #: Continues the same scan or query, in any client. It is safe in a URL. `None` after the last
+    #: page, which can be empty.
     cursor: str | None
     #: False if a scan has left out a row that is too large to be read. A query raises `limit` then.
     complete: bool
@@ -35,7 +37,9 @@ class Page(Generic[T]):
 
 
 class Pages(Generic[T]):
-    """The rest of a scan or a query. `request` gets the `limit` and `cursor` of a page, and `read_row` each row."""
+    """The rest of a scan or a query. `request` gets the `limit` and `cursor` of a page, and
+    `read_row` each row.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,8 @@
-"""A cluster's URL, `shoal://HOST:PORT,HOST:PORT/?ca=sha256:...`, and the trust in the CA that it pins.
+"""A cluster's URL, `shoal://HOST:PORT,HOST:PORT/?ca=sha256:...`, and the trust in the CA that it
+pins.
 
-Shape: a node that is asked for `NODE_NAME` sends a chain with its CA. `ssl` cannot verify by a hash, so a first handshake only
-fetches that chain. Source: docs/decisions/0109.
+Shape: a node that is asked for `NODE_NAME` sends a chain with its CA. `ssl` cannot verify by a
+hash, so a first handshake only fetches that chain. Source: docs/decisions/0109.
 Invariant: requests go only over connections that were verified with the pinned CA.
 """
 
@@ -47,7 +48,9 @@ class PinnedCa:
         self.context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
     def fetch(self, request: httpx.Request) -> None:
-        """Gets the CA from the node that `request` is for, or raises `httpx.ConnectError`. This blocks."""
+        """Gets the CA from the node that `request` is for, or raises `httpx.ConnectError`. This
+        blocks.
+        """
         unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
         address, seconds = (

@@ -41,8 +41,9 @@ class Queries:
     ) -> Pages[Entry]:
         """Yields up to `limit` entries, ordered by the bytes of their collections and keys.
 
-        Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the `cursor` of a page, they follow that page.
-        `below` includes the collections below the named one: `site:1:ada` for `site:1` (docs/guides/subtrees.md).
+        Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the
+        `cursor` of a page, they follow that page. `below` includes the collections below the named
+        one: `site:1:ada` for `site:1` (docs/guides/subtrees.md).
         """
         request = scanning(
             address, below, level=level, reverse=reverse, **key_range(prefix, from_, to)
@@ -63,7 +64,9 @@ class Queries:
         cursor: str | None = None,
         level: Level | None = None,
     ) -> Call[Page[Entry]]:
-        """Returns the entries of `scan` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
+        """Returns the entries of `scan` with a cursor. The page is short only at the end, or if the
+        timeout passed while it was filled.
+        """
         request = scanning(
             address, below, level=level, reverse=reverse, **key_range(prefix, from_, to)
         )
@@ -85,16 +88,21 @@ class Queries:
         cursor: str | None = None,
         level: Level | None = None,
     ) -> Pages[Document]:
-        """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a quorum read (docs/guides/documents.md).
+        """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a
+        quorum read (docs/guides/documents.md).
 
-        `where` has up to 16 conditions, such as `{"done": False, "due": {"ge": 1, "lt": 20}, "customer.city": {"in": ["Oslo"]}}`.
-        The operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a path; rows without it are left
-        out. Its default is the only path with a range condition, or else the key. The other arguments are those of `scan`.
+        `where` has up to 16 conditions, such as
+        `{"done": False, "due": {"ge": 1, "lt": 20}, "customer.city": {"in": ["Oslo"]}}`. The
+        operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a
+        path; rows without it are left out. Its default is the only path with a range condition, or
+        else the key. The other arguments are those of `scan`.
 
-        One branch of `or` must hold as well: `{"done": False, "or": [{"urgent": True}, {"due": {"lt": 5}}]}`. All branches together
-        have up to 32 conditions and 100 values.
+        One branch of `or` must hold as well:
+        `{"done": False, "or": [{"urgent": True}, {"due": {"lt": 5}}]}`. All branches together have
+        up to 32 conditions and 100 values.
 
-        Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many rows to sort.
+        Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many
+        rows to sort.
         """
         request = querying(
             address,
@@ -123,7 +131,9 @@ class Queries:
         cursor: str | None = None,
         level: Level | None = None,
     ) -> Call[Page[Document]]:
-        """Returns the rows of `find` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
+        """Returns the rows of `find` with a cursor. The page is short only at the end, or if the
+        timeout passed while it was filled.
+        """
         request = querying(
             address,
             below,
@@ -152,7 +162,9 @@ class Queries:
         cursor: str | None = None,
         level: Level | None = None,
     ) -> Pages[Projection]:
-        """Yields only some fields of the rows of `find`. `fields` is a path or up to 32, such as `["title", "customer.city"]`."""
+        """Yields only some fields of the rows of `find`. `fields` is a path or up to 32, such as
+        `["title", "customer.city"]`.
+        """
         keys = key_range(prefix, from_, to)
         request = querying(
             address,
@@ -209,7 +221,9 @@ class Queries:
         to: str | None = None,
         level: Level | None = None,
     ) -> Call[int]:
-        """Returns the number of rows that `find` would yield. The nodes read them, so its time grows with their number."""
+        """Returns the number of rows that `find` would yield. The nodes read them, so its time
+        grows with their number.
+        """
         return (
             yield from self._aggregate(
                 address, below, level=level, where=where, **key_range(prefix, from_, to)
@@ -231,10 +245,12 @@ class Queries:
         to: str | None = None,
         level: Level | None = None,
     ) -> Call[Aggregates]:
-        """Returns the `count` with up to 8 sums, minima and maxima: `aggregate("docs/orders", sum="cents").sum["cents"]`.
+        """Returns the `count` with up to 8 sums, minima and maxima:
+        `aggregate("docs/orders", sum="cents").sum["cents"]`.
 
-        Each element of an array counts, and of concurrent values only the one that is shown. Raises `limit` if a sum has over 400 digits
-        on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
+        Each element of an array counts, and of concurrent values only the one that is shown. Raises
+        `limit` if a sum has over 400 digits on one side of the point, or if `min` or `max` meet a
+        text of over 4 KiB.
         """
         return self._aggregate(
             address,
@@ -257,11 +273,13 @@ class Queries:
         across: bool = False,
         wait: bool = False,
     ) -> Call[Index]:
-        """Creates an index of one to four fields, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
+        """Creates an index of one to four fields, unless the same one exists. It needs the grant
+        `admin`; a ninth one raises `limit`.
 
         `["state", "placed"]` is for queries that name one `state`, and sort or filter by `placed`.
-        It serves queries of each collection or subtree at or below `address`, or with `across` those of the whole keyspace. The default
-        `name` is made from the collection and the paths. With `wait` the call returns when the index is built, however long that takes.
+        It serves queries of each collection or subtree at or below `address`, or with `across`
+        those of the whole keyspace. The default `name` is made from the collection and the paths.
+        With `wait` the call returns when the index is built, however long that takes.
         """
         paths = [paths] if isinstance(paths, str) else paths
         if (
@@ -289,7 +307,9 @@ class Queries:
 
     @method
     def indexes(self, keyspace: str) -> Call[list[Index]]:
-        """Lists the indexes of a keyspace with their progress, as far as the token may read what they cover."""
+        """Lists the indexes of a keyspace with their progress, as far as the token may read what
+        they cover.
+        """
         return self._list_indexes(keyspace)
 
     @method
@@ -326,7 +346,9 @@ class Queries:
 
 
 def _default_name(collection: str, paths: Sequence[str], across: bool) -> str:
-    """Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what does not fit into a name."""
+    """Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what
+    does not fit into a name.
+    """
     name = "-".join(filter(None, [collection, *paths, "across" if across else ""]))
     valid = re.sub(r"[^A-Za-z0-9_.-]", "", name)[:55]
     return (

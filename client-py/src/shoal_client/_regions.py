@@ -1,7 +1,9 @@
-"""The order in which a client uses the regions of its URLs, and the writes that it must still read after a move. This module does no I/O.
+"""The order in which a client uses the regions of its URLs, and the writes that it must still read
+after a move. This module does no I/O.
 
-Shape: nodes are indexes into the URLs. The named region comes first, and then the others by their round trips. A region that has
-failed a request which another one then served is *left*: it comes last until it has been healthy for a minute.
+Shape: nodes are indexes into the URLs. The named region comes first, and then the others by their
+round trips. A region that has failed a request which another one then served is *left*: it comes
+last until it has been healthy for a minute.
 Source: docs/design/regions.md#clients.
 """
 
@@ -23,7 +25,8 @@ Level = Literal["local", "global", "each"]
 #: Round trips that differ by less are equal, and the order of the URLs decides.
 MARGIN_SECONDS = 0.01
 RETURN_SECONDS = 60
-#: A request turns to the next region after this many nodes. A third silent one would leave it a tenth of its time.
+#: A request turns to the next region after this many nodes. A third silent one would leave it a
+#: tenth of its time.
 FAILURES_MAX = 2
 #: Reads name the latest write to this many keys, for this long.
 WRITTEN_KEYS_MAX = 10_000
@@ -42,7 +45,9 @@ class OwnWrite(NamedTuple):
 
 
 class Regions:
-    """What a client knows of the regions. Threads share it, so each change is one operation on a dict, or holds `lock`."""
+    """What a client knows of the regions. Threads share it, so each change is one operation on a
+    dict, or holds `lock`.
+    """
 
     def __init__(self, preferred: str | None, failover: bool) -> None:
         self.preferred, self.failover = preferred, failover
@@ -57,7 +62,8 @@ class Regions:
         self.written: OrderedDict[str, OwnWrite] = OrderedDict()
         #: By region: when the last write that it has acknowledged is forgotten.
         self.written_until: dict[str, float] = {}
-        #: The `until` of the newest write that has left `written`, by its keyspace and its `regions`.
+        #: The `until` of the newest write that has left `written`, by its keyspace and its
+        #: `regions`.
         self.forgotten: dict[tuple[str, frozenset[str]], float] = {}
         self.lock = threading.Lock()
 
@@ -84,7 +90,9 @@ class Regions:
         self.ranking = dict.fromkeys(filter(None, [*kept, *map(self.of, nodes)]))
 
     def choose(self, nodes: Sequence[int], settings: Json, failed: Sequence[int]) -> int:
-        """Returns the best node for a keyspace with these settings, after attempts at `failed`. Raises if none is allowed."""
+        """Returns the best node for a keyspace with these settings, after attempts at `failed`.
+        Raises if none is allowed.
+        """
         area, ranking = settings.get("regions", []), [*self.ranking]
         allowed = area if settings.get("confined") else []
         if not self.failover and not settings.get("consistent"):
@@ -118,13 +126,17 @@ class Regions:
         self.left_until[region] = time.monotonic() + RETURN_SECONDS
 
     def served(self, node: int, failed: Sequence[int]) -> None:
-        """Stays in the region of a node that has served a request after other regions have failed it."""
+        """Stays in the region of a node that has served a request after other regions have failed
+        it.
+        """
         for region in {*map(self.of, failed)} - {self.of(node), ""}:
             self.leave(region)
             self.left_until.pop(self.of(node), None)
 
     def note(self, address: str, response: Json, is_write: bool, region: str = "") -> None:
-        """Remembers the context of a write in a region, and forgets one that is lost. No read asks the fallbacks of a sloppy write."""
+        """Remembers the context of a write in a region, and forgets one that is lost. No read asks
+        the fallbacks of a sloppy write.
+        """
         if response.get("code") in ("context_lost", "context_invalid", "context_mismatch"):
             with self.lock:
                 self.written.pop(address, None)
@@ -187,12 +199,16 @@ class Regions:
             )
 
     def own_write(self, address: str, name: str) -> dict[str, str]:
-        """Returns the context of the latest write to a key as the header or member `name`, if there is one."""
+        """Returns the context of the latest write to a key as the header or member `name`, if there
+        is one.
+        """
         own = self.written.get(address)
         return {name: own.context} if own and time.monotonic() < own.until else {}
 
     def missing_in(self, region: str, scope: str, below: bool) -> list[tuple[str, OwnWrite]]:
-        """Returns the writes to a keyspace, a collection or (with `below`) a subtree that a region may lack, with their addresses."""
+        """Returns the writes to a keyspace, a collection or (with `below`) a subtree that a region
+        may lack, with their addresses.
+        """
         separators = ("/", "%3A", "%2F") if below else ("/",)
         now, prefixes = (
             time.monotonic(),

@@ -1,7 +1,9 @@
-"""Commits, snapshots, and the loop that reads, computes and commits by versions. This module does no I/O.
+"""Commits, snapshots, and the loop that reads, computes and commits by versions. This module does
+no I/O.
 
 Source: docs/guides/transactions.md.
-Invariants: all that one run of a function has read existed at one moment. A run is repeated only if it has changed nothing.
+Invariants: all that one run of a function has read existed at one moment. A run is repeated only if
+it has changed nothing.
 """
 
 from __future__ import annotations
@@ -29,11 +31,13 @@ INTEGERS = range(-(2**63), 2**63)
 class ActionResult:
     """The result of one action of a commit."""
 
-    #: The new version after a write. After a check or a get, that of the value; `None` if the key is absent.
+    #: The new version after a write. After a check or a get, that of the value; `None` if the key
+    #: is absent.
     version: int | None
     #: The result of an addition, or the value of a get.
     value: Any = None
-    #: Whether a get lacks its value, because the commit had to be repeated and the key has changed since.
+    #: Whether a get lacks its value, because the commit had to be repeated and the key has changed
+    #: since.
     superseded: bool = False
 
     @staticmethod
@@ -46,12 +50,14 @@ class ActionResult:
 class Run:
     """One call of a transaction's function. Its writes are sent when the function has returned.
 
-    An `add` or a `patch` must be the only write to its key, and the key's last use. Otherwise the call raises `bad_request`.
+    An `add` or a `patch` must be the only write to its key, and the key's last use. Otherwise the
+    call raises `bad_request`.
     """
 
     def __init__(self, cluster: Cluster, run: Callable[[Call[Any]], Any]) -> None:
         self._cluster, self._run = cluster, run
-        #: By path: the keys that were read, the actions that write, and the keys whose put does not keep the expiry.
+        #: By path: the keys that were read, the actions that write, and the keys whose put does not
+        #: keep the expiry.
         self._reads: dict[str, tuple[Address | str, Entry]] = {}
         self._writes: dict[str, Json] = {}
         self._renewed: set[str] = set()
@@ -69,7 +75,8 @@ class Run:
         new_lifetime: bool = False,
         fence: int | None = None,
     ) -> None:
-        """Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was read.
+        """Writes a JSON value. Unless it names a lifetime, it keeps that of the value that was
+        read.
 
         With `new_lifetime` it gets the keyspace's `ttl` instead, or never expires.
         """
@@ -92,7 +99,9 @@ class Run:
         expires_at: float | None = None,
         fence: int | None = None,
     ) -> None:
-        """Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`."""
+        """Applies a JSON merge patch. The transaction is `refused` unless the value matches
+        `where`.
+        """
         self._write(
             {"at": address, "patch": _copy(changes)},
             where=_copy(where),
@@ -229,7 +238,9 @@ class Transaction(Run):
     """The argument of the function that `Client.transaction` calls."""
 
     def get(self, address: Address | str) -> Any:
-        """Returns the value of a key, after this transaction's own put or delete; `None` if it is absent."""
+        """Returns the value of a key, after this transaction's own put or delete; `None` if it is
+        absent.
+        """
         return self.snapshot([address])[0]
 
     def snapshot(self, addresses: Sequence[Address | str]) -> list[Any]:
@@ -241,7 +252,9 @@ class AsyncTransaction(Run):
     """The same as `Transaction`, for `AsyncClient`. Only its reads are awaited."""
 
     async def get(self, address: Address | str) -> Any:
-        """Returns the value of a key, after this transaction's own put or delete; `None` if it is absent."""
+        """Returns the value of a key, after this transaction's own put or delete; `None` if it is
+        absent.
+        """
         return (await self.snapshot([address]))[0]
 
     async def snapshot(self, addresses: Sequence[Address | str]) -> list[Any]:
@@ -252,7 +265,9 @@ class AsyncTransaction(Run):
 def transact(
     begin: Callable[[], Run], function: Callable[[Any], Any], deadline: float
 ) -> Call[Any]:
-    """Runs a function until no other writer comes in between. The deadline cuts no commit short, which would make it `unknown`."""
+    """Runs a function until no other writer comes in between. The deadline cuts no commit short,
+    which would make it `unknown`.
+    """
     longest = RERUN_FIRST_SECONDS
     while True:
         run = begin()

@@ -60,7 +60,9 @@ class Watch:
         return request
 
     def read(self, chunk: bytes) -> list[Change]:
-        """Returns the changes that end in these bytes. Only a line feed ends a line; other line breaks can be in values."""
+        """Returns the changes that end in these bytes. Only a line feed ends a line; other line
+        breaks can be in values.
+        """
         try:
             return self._changes(chunk)
         except MALFORMED as error:
@@ -94,7 +96,8 @@ class Watch:
     def pause_after(self, response: httpx.Response | httpx.RequestError) -> float:
         """Returns how long to wait before the next stream.
 
-        Raises the error if it is final, or if every node has failed and the client's timeout has passed.
+        Raises the error if it is final, or if every node has failed and the client's timeout has
+        passed.
         """
         now = time.monotonic()
         if not self.reported and (

@@ -1,6 +1,7 @@
 // A shopping list on two devices. Each item is a document: `{ name, amount, bought, added }`.
 //
-// Invariant: the devices share no data. Each has its own store and connection, and sees the other's writes only through the nodes.
+// Invariant: the devices share no data. Each has its own store and connection, and sees the other's
+// writes only through the nodes.
 
 import { add, open } from '/shoal/index.js';
 import { Network, showCluster, showRows, takeLink } from './nodes.js';
@@ -26,7 +27,8 @@ function startDevice(screen) {
 
   const db = open({
     token: sessionStorage.getItem('shoal-token') ?? undefined,
-    // An application needs none of the following. They give this device its own store, and a network that can be cut.
+    // An application needs none of the following. They give this device its own store, and a
+    // network that can be cut.
     name: `demo-${screen.id}`,
     transport: 'websocket',
     webSocket: network.WebSocket,
@@ -121,7 +123,8 @@ function writes(count) {
   return count === 1 ? '1 write' : `${count} writes`;
 }
 
-// The client keeps the data in the browser. To open while its node is away, the page must keep its own files, too.
+// The client keeps the data in the browser. To open while its node is away, the page must keep its
+// own files, too.
 async function keepFiles() {
   await navigator.serviceWorker.register('/demo/worker.js');
   const loaded = performance.getEntriesByType('resource').map(({ name }) => new URL(name).pathname);

@@ -1,16 +1,20 @@
-// What lies between the two devices: their networks, and the nodes. An application needs none of this.
+// What lies between the two devices: their networks, and the nodes. An application needs none of
+// this.
 
 const EVERY_MS = 2000;
 
 const find = (id) => document.getElementById(id);
-// Each has `name`, `running` and `origin`; from `shoal dev` also `paused`, and the number of its cut links, `cuts`.
+// Each has `name`, `running` and `origin`; from `shoal dev` also `paused`, and the number of its
+// cut links, `cuts`.
 let nodes = [];
 let devices = [];
 let canControl = false;
 let refusal;
 
-// The network of one device. While its switch is off, its WebSockets are closed and no new one opens.
-// The position is stored, because all tabs share a device's connection, and a reload must not send its writes.
+// The network of one device. While its switch is off, its WebSockets are closed and no new one
+// opens.
+// The position is stored, because all tabs share a device's connection, and a reload must not send
+// its writes.
 export class Network {
   onchange = () => {};
 
@@ -40,8 +44,8 @@ export class Network {
   }
 }
 
-// Moves the secrets out of the link that `shoal dev` prints. It ends in `#dev=PORT-SECRET`, which allows stopping,
-// starting and isolating nodes, and with a policy in `&token=TOKEN`.
+// Moves the secrets out of the link that `shoal dev` prints. It ends in `#dev=PORT-SECRET`, which
+// allows stopping, starting and isolating nodes, and with a policy in `&token=TOKEN`.
 export function takeLink() {
   const given = new URLSearchParams(location.hash.slice(1));
   if (/^\d+-[0-9a-f]+$/.test(given.get('dev'))) localStorage.setItem('shoal-dev', given.get('dev'));
@@ -60,7 +64,8 @@ export async function showCluster(all) {
   }
 }
 
-// Shows a copy of a template for each value. A row stays in the page as long as its `id`, so that it keeps the focus.
+// Shows a copy of a template for each value. A row stays in the page as long as its `id`, so that
+// it keeps the focus.
 export function showRows(list, template, values, fill) {
   const ids = new Set(values.map(({ id }) => id));
   const rows = new Map([...list.children].map((row) => [row.dataset.id, row]));

@@ -1,9 +1,11 @@
-// The service worker: opens the page from the browser's cache when its node does not respond. The page fills that cache.
+// The service worker: opens the page from the browser's cache when its node does not respond. The
+// page fills that cache.
 
 // A node that is cut off does not refuse a connection, so silence counts as no response, too.
 const RESPONSE_TIMEOUT_MS = 3000;
 
-// The pages that were opened from the cache. They get their other files from there, too, so that all are of one version.
+// The pages that were opened from the cache. They get their other files from there, too, so that
+// all are of one version.
 const cachedPages = new Set();
 
 addEventListener('install', () => skipWaiting());

@@ -1,7 +1,9 @@
 // Queries of a subtree, over the JSON API. Types and their documentation: below.d.ts.
 //
-// Shape: the live queries of a subtree share one stream of changes. An event only tells them to run again.
-// Invariant: a query runs after the stream has opened and after each change, so its last result misses nothing.
+// Shape: the live queries of a subtree share one stream of changes. An event only tells them to run
+// again.
+// Invariant: a query runs after the stream has opened and after each change, so its last result
+// misses nothing.
 
 import { ShoalError } from './errors.js';
 import { transportOf } from './http/transport.js';
@@ -12,7 +14,8 @@ import { stringify } from './values/json.js';
 
 const REFRESH_MS = 1000;
 const BACKOFF_MAX_MS = 30_000;
-// A live query outlasts its last subscriber by this time, because iterators and components often subscribe again.
+// A live query outlasts its last subscriber by this time, because iterators and components often
+// subscribe again.
 const LINGER_MS = 2000;
 const NAMES_COUNT = 1000;
 const LIVE_ROWS_COUNT = 100;
@@ -115,7 +118,8 @@ class Subtree {
     );
   }
 
-  // A page ends early at its deadline. A live query has no cursor, so it would seem to have no further rows.
+  // A page ends early at its deadline. A live query has no cursor, so it would seem to have no
+  // further rows.
   async #findFull(query, signal) {
     const limit = query.limit ?? LIVE_ROWS_COUNT;
     const page = await this.find({ ...query, limit }, { signal });

@@ -1,4 +1,7 @@
-/** Keys, locks and transactions of consistent keyspaces. They need a connection, and nothing of them is kept in the browser. */
+/**
+ * Keys, locks and transactions of consistent keyspaces. They need a connection, and nothing of them
+ * is kept in the browser.
+ */
 
 import type { Patch, Shoal, ShoalError, Where } from './index.js';
 
@@ -12,9 +15,10 @@ export function versioned<T = unknown>(db: Shoal, address: Address): Versioned<T
 export function lock(db: Shoal, address: Address, options?: LockOptions): Promise<Lease>;
 
 /**
- * Applies up to 100 actions on different keys, all or none, and returns their results in order. It is repeated for 10 seconds, and
- * counts once. Fails with `refused` if conditions do not hold, which `error.unmet` lists, and with `conflict` if the keys stay busy.
- * After `unknown`, pass the same actions and `error.problem.idempotency_key` within a minute to learn the outcome.
+ * Applies up to 100 actions on different keys, all or none, and returns their results in order. It
+ * is repeated for 10 seconds, and counts once. Fails with `refused` if conditions do not hold,
+ * which `error.unmet` lists, and with `conflict` if the keys stay busy. After `unknown`, pass the
+ * same actions and `error.problem.idempotency_key` within a minute to learn the outcome.
  */
 export function commit(
   db: Shoal,
@@ -29,9 +33,10 @@ export function snapshot<T = unknown>(
 ): Promise<Omit<VersionedState<T>, 'fence'>[]>;
 
 /**
- * Calls `work`, commits its writes if no key that it has read has changed, and returns its result. Otherwise it calls `work` again,
- * so that must have no other effects. If `work` throws, nothing is written. Fails as `commit` does, and with `conflict` after
- * `seconds` (by default 10). `signal` prevents further calls and the commit, but does not end a commit that has begun.
+ * Calls `work`, commits its writes if no key that it has read has changed, and returns its result.
+ * Otherwise it calls `work` again, so that must have no other effects. If `work` throws, nothing is
+ * written. Fails as `commit` does, and with `conflict` after `seconds` (by default 10). `signal`
+ * prevents further calls and the commit, but does not end a commit that has begun.
  */
 export function transaction<R>(
   db: Shoal,
@@ -40,15 +45,22 @@ export function transaction<R>(
 ): Promise<R>;
 
 /**
- * Reads and writes of up to 100 keys. The writes are sent when the function has returned. An `add` or a `patch` must be the only
- * write to its key, and the key's last use; otherwise the call fails with `bad_request`.
+ * Reads and writes of up to 100 keys. The writes are sent when the function has returned. An `add`
+ * or a `patch` must be the only write to its key, and the key's last use; otherwise the call fails
+ * with `bad_request`.
  */
 export interface Transaction {
-  /** Returns the value of a key, after this transaction's own put or delete; `undefined` if it is absent. */
+  /**
+   * Returns the value of a key, after this transaction's own put or delete; `undefined` if it is
+   * absent.
+   */
   get<T = unknown>(address: Address): Promise<T | undefined>;
   /** The same as `get` for several keys, with one request. */
   snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | undefined)[]>;
-  /** Writes a JSON value. Unless it names a lifetime or has `new_lifetime`, it keeps that of the value that was read. */
+  /**
+   * Writes a JSON value. Unless it names a lifetime or has `new_lifetime`, it keeps that of the
+   * value that was read.
+   */
   put(
     address: Address,
     value: unknown,
@@ -73,11 +85,17 @@ export type Action = { at: Address } & (
 );
 
 export interface ActionResult {
-  /** The new version after a write. After a check or a get, that of the value; `null` if the key is absent. */
+  /**
+   * The new version after a write. After a check or a get, that of the value; `null` if the key is
+   * absent.
+   */
   version: number | null;
   /** The result of an addition, or the value of a get. */
   value?: unknown;
-  /** Set if a get lacks its value, because the commit had to be repeated and the key has changed since. */
+  /**
+   * Set if a get lacks its value, because the commit had to be repeated and the key has changed
+   * since.
+   */
   superseded?: true;
 }
 
@@ -90,18 +108,23 @@ export type Bounds = { least?: number | bigint; most?: number | bigint };
 export type Fenced = { fence?: number };
 
 /**
- * A linearizable key with one JSON value. A write whose condition does not hold fails with `exists`, `changed`, `absent`,
- * `too_little`, `too_much`, `not_a_number` or `fenced`. A write is repeated for 10 seconds, and counts once. After `unknown`,
- * read the key to see whether it was made. Without a lifetime, `create`, `replace` and `put` write a value that never expires, and the
+ * A linearizable key with one JSON value. A write whose condition does not hold fails with
+ * `exists`, `changed`, `absent`, `too_little`, `too_much`, `not_a_number` or `fenced`. A write is
+ * repeated for 10 seconds, and counts once. After `unknown`, read the key to see whether it was
+ * made. Without a lifetime, `create`, `replace` and `put` write a value that never expires, and the
  * other writes keep the expiry.
  */
 export interface Versioned<T = unknown> {
-  /** Reads the newest value. `version` is `null` if the key is absent; `fence` is the token of a lock that is held. */
+  /**
+   * Reads the newest value. `version` is `null` if the key is absent; `fence` is the token of a
+   * lock that is held.
+   */
   read(): Promise<VersionedState<T>>;
   /**
-   * Yields the state as `read` returns it, and then each one with a new version. It reads the key every `seconds` (by default 1),
-   * so it may skip states, but never the last one. It waits while the client is offline, and ends when `signal` is aborted or the
-   * client is closed. `onError` gets each error after which it tries again; other errors are thrown.
+   * Yields the state as `read` returns it, and then each one with a new version. It reads the key
+   * every `seconds` (by default 1), so it may skip states, but never the last one. It waits while
+   * the client is offline, and ends when `signal` is aborted or the client is closed. `onError`
+   * gets each error after which it tries again; other errors are thrown.
    */
   watch(options?: {
     seconds?: number;
@@ -110,13 +133,17 @@ export interface Versioned<T = unknown> {
   }): AsyncGenerator<VersionedState<T>, void>;
   /** Writes the value if the key is absent, and returns its version. */
   create(value: T, lifetime?: Lifetime): Promise<number>;
-  /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
+  /**
+   * Writes the value if the key still has the version that `read` returned, and returns the new
+   * one.
+   */
   replace(version: number | null, value: T, lifetime?: Lifetime): Promise<number>;
   /** Writes the value without a condition, and returns its version. */
   put(value: T, lifetime?: Lifetime): Promise<number>;
   /**
-   * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with `unmatched` or `absent` unless
-   * the value meets the conditions. With `version`, the key must still have it. Without either, an absent key is created.
+   * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with
+   * `unmatched` or `absent` unless the value meets the conditions. With `version`, the key must
+   * still have it. Without either, an absent key is created.
    */
   patch(
     patch: unknown extends T ? object : Patch<T, never>,
@@ -124,13 +151,22 @@ export interface Versioned<T = unknown> {
   ): Promise<number>;
   /** Deletes the value; with a version, only if the key still has it. */
   delete(version?: number): Promise<void>;
-  /** Replaces the value by the result of `change`, which is called again if another write comes in between. */
+  /**
+   * Replaces the value by the result of `change`, which is called again if another write comes in
+   * between.
+   */
   update(change: (value: T | undefined) => T | Promise<T>, lifetime?: Lifetime): Promise<T>;
-  /** Adds to a whole number unless that leads beyond a bound, and returns the result. An absent key counts as 0. */
+  /**
+   * Adds to a whole number unless that leads beyond a bound, and returns the result. An absent key
+   * counts as 0.
+   */
   add(by: number, bounds?: { least?: number; most?: number }): Promise<number>;
   /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
   next(count?: number): Promise<number>;
-  /** Returns the key with writes that carry a fencing token. It refuses them once it was written with a greater one. */
+  /**
+   * Returns the key with writes that carry a fencing token. It refuses them once it was written
+   * with a greater one.
+   */
   fenced(fence: number): Versioned<T>;
 }
 
@@ -143,19 +179,31 @@ export interface VersionedState<T> {
 }
 
 export interface LockOptions {
-  /** Length of the lease, from 0.1 to 86,400; by default 10. Browsers may run the timers of a hidden tab only once a minute. */
+  /**
+   * Length of the lease, from 0.1 to 86,400; by default 10. Browsers may run the timers of a hidden
+   * tab only once a minute.
+   */
   seconds?: number;
   /** The JSON value that readers of the key see while the lock is held. */
   holder?: unknown;
-  /** A lock that is still taken after so many seconds, or with `false` at once, gives `held`. By default the call waits, also for a connection. */
+  /**
+   * A lock that is still taken after so many seconds, or with `false` at once, gives `held`. By
+   * default the call waits, also for a connection.
+   */
   wait?: boolean | number;
   /** Called if the lease ends without `release`. */
   onLost?: () => void;
-  /** Ends the waiting at once. A lock that a request in flight still gets is released. It does not end a lease that was returned. */
+  /**
+   * Ends the waiting at once. A lock that a request in flight still gets is released. It does not
+   * end a lease that was returned.
+   */
   signal?: AbortSignal;
 }
 
-/** A lock that is held. A tab can stand still at any time, so pass `fence` with everything that the lock protects. */
+/**
+ * A lock that is held. A tab can stand still at any time, so pass `fence` with everything that the
+ * lock protects.
+ */
 export interface Lease extends AsyncDisposable {
   /** The fencing token. It is greater than that of every earlier holder. */
   readonly fence: number;

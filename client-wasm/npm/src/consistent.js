@@ -1,7 +1,10 @@
-// The keys, locks and transactions of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
+// The keys, locks and transactions of consistent keyspaces. They are not part of the replica: each
+// call asks the nodes, by the JSON API.
 //
-// Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
-// Source: docs/guides/consistent.md, docs/reference/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
+// Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts
+// its lease from before it asked for it.
+// Source: docs/guides/consistent.md, docs/reference/http.md#consistent-keyspaces. Types and their
+// documentation: consistent.d.ts.
 
 import { ShoalError } from './errors.js';
 import { Call, onAbort, sleep } from './http/call.js';
@@ -88,7 +91,8 @@ export class Nodes {
     );
   };
 
-  // One operation is sent as a batch, which has the address in its body, because a URL cannot have the parts `.` and `..`.
+  // One operation is sent as a batch, which has the address in its body, because a URL cannot have
+  // the parts `.` and `..`.
   #single({ expires_in, expires_at, ...operation }) {
     const read = (results) => {
       this.#noteDigits([operation], results, exactValues.get(results));
@@ -191,7 +195,8 @@ export class Versioned {
     }
   }
 
-  // The JSON API has no watches, and a subscription would copy the whole collection into the replica. So this reads.
+  // The JSON API has no watches, and a subscription would copy the whole collection into the
+  // replica. So this reads.
   async *watch({ seconds = 1, signal, onError } = {}) {
     for (let shown; !signal?.aborted; await sleep(seconds * 1000, signal)) {
       try {
@@ -269,7 +274,8 @@ async function contend(key, { seconds = 10, holder = null, wait = true, signal, 
 class Lease {
   #key;
   #length;
-  // When the last successful request began. The monotonic clock may stand still while a device sleeps, so both clocks count.
+  // When the last successful request began. The monotonic clock may stand still while a device
+  // sleeps, so both clocks count.
   #requested;
   #isReleased = false;
   #lost = new AbortController();
@@ -305,7 +311,8 @@ class Lease {
     Math.max(performance.now() - this.#requested[0], Date.now() - this.#requested[1]);
   #lose = () => this.#lost.abort(new ShoalError('not_held', 'the lease has ended'));
 
-  // Renews after a quarter of the lease. After each further eighth without a response, the next node is asked as well.
+  // Renews after a quarter of the lease. After each further eighth without a response, the next
+  // node is asked as well.
   async #renew() {
     while (this.isHeld) {
       await sleep(this.#left() - this.#length * 0.75, this.signal);

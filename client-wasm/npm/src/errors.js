@@ -23,7 +23,8 @@ export class ShoalError extends Error {
   }
 }
 
-// Returns the fields of `overloaded` and `quota_exceeded`. The replica and other tabs pass on only the text of a `RequestError`.
+// Returns the fields of `overloaded` and `quota_exceeded`. The replica and other tabs pass on only
+// the text of a `RequestError`.
 function fieldsOf(message) {
   const [, resource, ms, quota, scope, limit] =
     /^overloaded \((\w+)\D+(\d+)|^quota `(\w+)` of `(.*)`\D+(\d+)$/.exec(message) ?? [];
@@ -44,7 +45,8 @@ export function warn(what, path, code, message) {
   console.warn(`Shoal cannot ${what} ${path}: ${message}${hint}`);
 }
 
-// Returns the result of `work(signal)`. After `ms`, aborts the signal and fails with `timeout` and this message.
+// Returns the result of `work(signal)`. After `ms`, aborts the signal and fails with `timeout` and
+// this message.
 export function within(ms, message, work) {
   const late = new AbortController();
   let timer;

@@ -1,4 +1,5 @@
-// The entry point `shoal-client/files`: what a page sees of files. Types and their documentation: files.d.ts.
+// The entry point `shoal-client/files`: what a page sees of files. Types and their documentation:
+// files.d.ts.
 //
 // Invariant: no byte of a file passes through the replica, its outbox or its connection.
 
@@ -117,7 +118,8 @@ class BrowserFiles {
   live(id) {
     let live = this.#lives.get(id)?.deref();
     if (live) return live;
-    // The id comes from a document, which another user can have written. So a malformed one fails the file, and not the render.
+    // The id comes from a document, which another user can have written. So a malformed one fails
+    // the file, and not the render.
     live = new LiveFile(this.#queue, keyOf(this.#path, id), (signal) => this.#load(id, signal));
     this.#lives.set(id, new WeakRef(live));
     this.#unused.register(live, id);
@@ -136,7 +138,8 @@ class BrowserFiles {
     return job();
   }
 
-  // Returns the `info` and the `blob` of a file. Calls for one file take turns, so that the later ones find it in the cache.
+  // Returns the `info` and the `blob` of a file. Calls for one file take turns, so that the later
+  // ones find it in the cache.
   async #load(id, signal) {
     const queue = this.#queue;
     const key = this.#keyOf(id);

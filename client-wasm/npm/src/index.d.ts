@@ -9,13 +9,17 @@
  * ```
  */
 
-/** Any value that JSON can express. Integers beyond 2^53 are `bigint`s. A write of anything else throws, at any depth. */
+/**
+ * Any value that JSON can express. Integers beyond 2^53 are `bigint`s. A write of anything else
+ * throws, at any depth.
+ */
 export type Json = Scalar | Json[] | { [name: string]: Json };
 export type Scalar = null | boolean | number | bigint | string;
 /** The value of a register: JSON or bytes. */
 export type Value = Json | Uint8Array;
 /**
- * Accepts `T` as the type of a register's value if JSON can express it. Unlike `Json`, it also accepts interfaces.
+ * Accepts `T` as the type of a register's value if JSON can express it. Unlike `Json`, it also
+ * accepts interfaces.
  */
 export type Storable<T> = {
   [K in keyof T]: T[K] extends Json | undefined
@@ -29,39 +33,54 @@ export type Element = string | number | bigint | Uint8Array;
 
 export interface Options {
   /**
-   * The cluster's `shoal://` URL, or URLs of some nodes; the client finds the others through them. Default: the server of the page.
-   * `shoal://` means HTTP on loopback and HTTPS elsewhere. Its pin is not used: the platform must trust the nodes' certificates.
+   * The cluster's `shoal://` URL, or URLs of some nodes; the client finds the others through them.
+   * Default: the server of the page. `shoal://` means HTTP on loopback and HTTPS elsewhere. Its pin
+   * is not used: the platform must trust the nodes' certificates.
    */
   nodes?: string | URL | (string | URL)[];
   /**
-   * Names the stored data in this browser. Only needed if pages of one origin use several clusters: a client that finds the data of
-   * another cluster closes with `config`. Changing the name leaves unsent writes behind; changing `nodes` does not.
+   * Names the stored data in this browser. Only needed if pages of one origin use several clusters:
+   * a client that finds the data of another cluster closes with `config`. Changing the name leaves
+   * unsent writes behind; changing `nodes` does not.
    */
   name?: string;
   /**
-   * The user to whom the data belongs: issuer and subject, as in the claims of an ID token. A text is the subject of tokens
-   * without an issuer, or any name for tokens that are no JWTs. Each account has a store of its own in this browser, and a token
-   * of another account is never used. With `null` the client is anonymous, and ignores `token`.
+   * The user to whom the data belongs: issuer and subject, as in the claims of an ID token. A text
+   * is the subject of tokens without an issuer, or any name for tokens that are no JWTs. Each
+   * account has a store of its own in this browser, and a token of another account is never used.
+   * With `null` the client is anonymous, and ignores `token`.
    *
-   * Required if `token` is a function. Pass it also while the login has expired. To change it, close the client and open another.
+   * Required if `token` is a function. Pass it also while the login has expired. To change it,
+   * close the client and open another.
    */
   account?: { readonly iss?: string; readonly sub: string } | string | null;
   /** With `memory`, nothing is kept when the page closes. */
   storage?: 'browser' | 'memory';
-  /** The region to use instead of the nearest one. All tabs share one connection, so give each the same `region` and `failover`. */
+  /**
+   * The region to use instead of the nearest one. All tabs share one connection, so give each the
+   * same `region` and `failover`.
+   */
   region?: string;
-  /** With `false`, the client works offline while its region fails, instead of moving to another one. */
+  /**
+   * With `false`, the client works offline while its region fails, instead of moving to another
+   * one.
+   */
   failover?: boolean;
-  /** The regions that `acked`, reads from a node and queries wait for, instead of the keyspace's level. */
+  /**
+   * The regions that `acked`, reads from a node and queries wait for, instead of the keyspace's
+   * level.
+   */
   level?: Level;
   /** `auto` uses WebTransport, or a WebSocket if that does not respond within 1.5 s. */
   transport?: 'auto' | 'webtransport' | 'websocket';
   /**
-   * An access token, or a function that fetches one. The function returns `null` if no user is logged in. If it throws,
-   * takes more than 10 s or returns a text that is no token, it is called again after a pause.
+   * An access token, or a function that fetches one. The function returns `null` if no user is
+   * logged in. If it throws, takes more than 10 s or returns a text that is no token, it is called
+   * again after a pause.
    *
-   * It is called before each connection, before a JWT expires, for each HTTP request (groups, queries of nodes, consistent keys),
-   * and when another request is forbidden. That request is repeated if the new token has other claims.
+   * It is called before each connection, before a JWT expires, for each HTTP request (groups,
+   * queries of nodes, consistent keys), and when another request is forbidden. That request is
+   * repeated if the new token has other claims.
    */
   token?:
     | string
@@ -77,27 +96,33 @@ export interface Options {
 }
 
 /**
- * Opens the replica of this browser. The client can be used at once; it loads and connects in the background. Writes are stored
- * even if no node was ever reached. Throws `config`. If the module or the store cannot be opened, `status` says so.
+ * Opens the replica of this browser. The client can be used at once; it loads and connects in the
+ * background. Writes are stored even if no node was ever reached. Throws `config`. If the module or
+ * the store cannot be opened, `status` says so.
  */
 export function open(options?: Options): Shoal;
 
 /**
- * An object that changes. It fits `useSyncExternalStore`: the snapshot is the same object as long as nothing
- * changes.
+ * An object that changes. It fits `useSyncExternalStore`: the snapshot is the same object as long
+ * as nothing changes.
  */
 export interface Observable<T> extends AsyncIterable<T> {
   /**
-   * Calls `listener` after changes; for the first 8 writes of an event handler, before the write returns. An exception of
-   * the listener goes to `reportError`. Returns a function that ends this.
+   * Calls `listener` after changes; for the first 8 writes of an event handler, before the write
+   * returns. An exception of the listener goes to `reportError`. Returns a function that ends this.
    */
   subscribe(listener: () => void): () => void;
   getSnapshot(): T;
-  /** Yields the current state, and then each new one. It may skip intermediate states, but never the last one. */
+  /**
+   * Yields the current state, and then each new one. It may skip intermediate states, but never the
+   * last one.
+   */
   watch(options?: { signal?: AbortSignal }): AsyncGenerator<T, void>;
 }
 
-/** The regions in which a request needs its quorum: the client's, most, or all of the keyspace's. */
+/**
+ * The regions in which a request needs its quorum: the client's, most, or all of the keyspace's.
+ */
 export type Level = 'local' | 'global' | 'each';
 
 export interface Status {
@@ -105,14 +130,22 @@ export interface Status {
   /**
    * - `unknown`: no node has judged the token yet, as after a start without a network.
    * - `ok`: a node has accepted the token.
-   * - `anonymous`: a node has accepted the client without a token. If it may not write, its writes are rejected.
-   * - `needs-login`: there is no token, or nodes refuse it. Stored data shows, nothing is sent, and writes wait.
+   * - `anonymous`: a node has accepted the client without a token. If it may not write, its writes
+   *   are rejected.
+   * - `needs-login`: there is no token, or nodes refuse it. Stored data shows, nothing is sent, and
+   *   writes wait.
    * - `other-user`: the same, because the token belongs to another account.
    */
   readonly auth: 'unknown' | 'ok' | 'anonymous' | 'needs-login' | 'other-user';
-  /** The `{user}` of the policy: 32 hex digits. It is stored. `null` without an issuer, and at an account's first start: await `synced()` then. */
+  /**
+   * The `{user}` of the policy: 32 hex digits. It is stored. `null` without an issuer, and at an
+   * account's first start: await `synced()` then.
+   */
   readonly user: string | null;
-  /** `failing`: the browser stores nothing, usually for lack of space. New writes fail with `storage`, and stored ones wait. */
+  /**
+   * `failing`: the browser stores nothing, usually for lack of space. New writes fail with
+   * `storage`, and stored ones wait.
+   */
   readonly storage: 'ok' | 'failing';
   /** The node to which this browser is connected. */
   readonly node: string | null;
@@ -136,8 +169,9 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
   readonly outbox: Outbox;
   readonly groups: Groups;
   /**
-   * Returns the JSON documents at `keyspace/collection`, and keeps them in this browser. Equal arguments give the same object, so
-   * a component can call this while it renders. The schema must be synchronous, and gets each document with its `id`.
+   * Returns the JSON documents at `keyspace/collection`, and keeps them in this browser. Equal
+   * arguments give the same object, so a component can call this while it renders. The schema must
+   * be synchronous, and gets each document with its `id`.
    */
   documents<In extends { id: string }, Out extends { id: string }>(
     path: string,
@@ -148,43 +182,51 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
     options?: CollectionOptions,
   ): Documents<T>;
   /**
-   * The same for registers, counters, sets, flags and maps. A path that names only a keyspace is never kept. It stands for the keys
-   * of a keyspace with layout `key`; in other keyspaces, its `find` and `count` ask about all collections.
+   * The same for registers, counters, sets, flags and maps. A path that names only a keyspace is
+   * never kept. It stands for the keys of a keyspace with layout `key`; in other keyspaces, its
+   * `find` and `count` ask about all collections.
    */
   collection<T = unknown>(path: string, options?: CollectionOptions): Collection<T>;
   /**
-   * Fetches a token now, as after a login or a change of grants, and resolves when all tabs are connected with it. Fails with
-   * `no_token`, `unauthenticated`, `other_user` or `offline`.
+   * Fetches a token now, as after a login or a change of grants, and resolves when all tabs are
+   * connected with it. Fails with `no_token`, `unauthenticated`, `other_user` or `offline`.
    */
   refreshToken(): Promise<void>;
   /**
-   * Resolves when the client is online and no write waits for a node. Until then, `status` says why. Afterwards `status.user` is set, if
-   * the account has an issuer. Unless it is stored, that takes one HTTP request, whose error fails the call. It does not wait for files.
+   * Resolves when the client is online and no write waits for a node. Until then, `status` says
+   * why. Afterwards `status.user` is set, if the account has an issuer. Unless it is stored, that
+   * takes one HTTP request, whose error fails the call. It does not wait for files.
    */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
   /** Asks the browser not to delete the stored data. Call it after a click. */
   persist(): Promise<boolean>;
   /**
-   * Deletes everything that is stored in this browser. Fails with `pending` while writes or files wait to be sent, unless
-   * forced. Fails with `timeout` if another tab stands still for 30 s, which delays the deletion.
+   * Deletes everything that is stored in this browser. Fails with `pending` while writes or files
+   * wait to be sent, unless forced. Fails with `timeout` if another tab stands still for 30 s,
+   * which delays the deletion.
    */
   logout(options?: { force?: boolean }): Promise<void>;
   /**
-   * Closes the client in this tab. Another tab sends the waiting writes, or this browser does so next time.
-   * A replica in memory sends them first. If nodes acknowledge none for 15 s, or have refused one unnoticed, the client closes and
-   * this fails with `pending`. With `force` it closes at once, and never fails.
+   * Closes the client in this tab. Another tab sends the waiting writes, or this browser does so
+   * next time. A replica in memory sends them first. If nodes acknowledge none for 15 s, or have
+   * refused one unnoticed, the client closes and this fails with `pending`. With `force` it closes
+   * at once, and never fails.
    * Everything else that this tab waits for fails with `closed`, and every `for await` ends.
    */
   close(options?: { force?: boolean }): Promise<void>;
 }
 
-/** The writes that were given up. All tabs share them, and they are stored until they are retried or discarded. */
+/**
+ * The writes that were given up. All tabs share them, and they are stored until they are retried or
+ * discarded.
+ */
 export interface Outbox extends Observable<readonly Rejected[]> {
   /** Oldest first. No value includes them. */
   readonly rejected: readonly Rejected[];
   /**
-   * Makes the write again, on the current content, and removes it from the list. If nodes refuse it again, it returns with another
-   * `id`. Fails with `not_found` if it is no longer listed. An `uncertain` addition may then count twice.
+   * Makes the write again, on the current content, and removes it from the list. If nodes refuse it
+   * again, it returns with another `id`. Fails with `not_found` if it is no longer listed. An
+   * `uncertain` addition may then count twice.
    */
   retry(id: string): Write;
   discard(id: string): void;
@@ -199,8 +241,9 @@ export interface Rejected {
   /** The names that lead to the field of a map; otherwise empty. */
   readonly fields: readonly string[];
   /**
-   * `uncertain`: it may have been stored. `keyspace_gone`: the keyspace was dropped, or restored from a backup, before the write
-   * arrived. Any other code is the reason to refuse it, such as `forbidden`.
+   * `uncertain`: it may have been stored. `keyspace_gone`: the keyspace was dropped, or restored
+   * from a backup, before the write arrived. Any other code is the reason to refuse it, such as
+   * `forbidden`.
    */
   readonly code: string;
   readonly message: string;
@@ -217,8 +260,8 @@ export interface Rejected {
     | 'setRemove'
     | 'setClear';
   /**
-   * The document without its `id`, the patch, the value, the amount or the element. In a patch, the change of a counter or set
-   * shows as `{ add: [1] }` or `{ setAdd: [...], setRemove: [...] }`.
+   * The document without its `id`, the patch, the value, the amount or the element. In a patch, the
+   * change of a counter or set shows as `{ add: [1] }` or `{ setAdd: [...], setRemove: [...] }`.
    */
   readonly value: Value | undefined;
 }
@@ -226,13 +269,17 @@ export interface Rejected {
 /** The groups of the policy. All calls need a connection, and fail with `offline` without one. */
 export interface Groups {
   /**
-   * The user's groups; `undefined` until a node has listed them once. The list is stored. It is fetched again on each connection,
-   * after a call in any tab, when a request is forbidden, and every minute.
+   * The user's groups; `undefined` until a node has listed them once. The list is stored. It is
+   * fetched again on each connection, after a call in any tab, when a request is forbidden, and
+   * every minute.
    */
   readonly mine: Live<readonly Membership[] | undefined>;
   /** Creates a group, whose admin is the user. */
   create(kind: string): Promise<Membership>;
-  /** Returns an invitation for one person, valid for `expires_in` seconds (default and limit: 7 days). Put its `code` in the fragment of a link. */
+  /**
+   * Returns an invitation for one person, valid for `expires_in` seconds (default and limit: 7
+   * days). Put its `code` in the fragment of a link.
+   */
   invite(
     group: string,
     options: { role: string; email?: string; expires_in?: number },
@@ -274,15 +321,26 @@ export interface Invitation {
   readonly email: string | null;
 }
 
-/** Keys and texts sort by their bytes in UTF-8. An invalid query gives `bad_query`, which names the place and the remedy. */
+/**
+ * Keys and texts sort by their bytes in UTF-8. An invalid query gives `bad_query`, which names the
+ * place and the remedy.
+ */
 export interface Query<T = unknown> {
   where?: Where<T>;
-  /** The path of the field to sort by; rows without it are left out. Default: the only field with a range, or else the key. */
+  /**
+   * The path of the field to sort by; rows without it are left out. Default: the only field with a
+   * range, or else the key.
+   */
   order?: FieldPath<T> | '__key__';
   reverse?: boolean;
-  /** Most rows, from 1. Default: 100 for `find`, all for `live`. Counts and aggregates ignore it. */
+  /**
+   * Most rows, from 1. Default: 100 for `find`, all for `live`. Counts and aggregates ignore it.
+   */
   limit?: number;
-  /** Continues after an earlier page of this query, which any client or node may have returned. With the opposite `reverse`, goes back. */
+  /**
+   * Continues after an earlier page of this query, which any client or node may have returned. With
+   * the opposite `reverse`, goes back.
+   */
   cursor?: string | null;
   /** The least key, inclusive, also with `reverse`. */
   from?: string;
@@ -293,10 +351,12 @@ export interface Query<T = unknown> {
 }
 
 /**
- * Up to 16 conditions that must all hold: `{ done: false, due: { ge: 1, lt: 20 }, 'customer.city': { in: ['Oslo'] } }`.
- * In a path a dot separates fields, and a backslash escapes a dot, a comma or a backslash.
+ * Up to 16 conditions that must all hold:
+ * `{ done: false, due: { ge: 1, lt: 20 }, 'customer.city': { in: ['Oslo'] } }`. In a path a dot
+ * separates fields, and a backslash escapes a dot, a comma or a backslash.
  *
- * One branch of `or` must hold as well: `{ done: false, or: [{ urgent: true }, { due: { lt: 5 } }] }`. All branches together have up to
+ * One branch of `or` must hold as well:
+ * `{ done: false, or: [{ urgent: true }, { due: { lt: 5 } }] }`. All branches together have up to
  * 32 conditions and 100 values. A branch has no `or`, and no condition on the key.
  */
 export type Where<T = unknown> =
@@ -305,8 +365,8 @@ export type Where<T = unknown> =
     : Branch<T> & { readonly __key__?: string | Conditions; readonly or?: readonly Branch<T>[] };
 
 /**
- * The paths of the fields of `T`, such as `'customer.city'`. They lead through arrays, and their first four names are checked.
- * Without a type, each text is a path.
+ * The paths of the fields of `T`, such as `'customer.city'`. They lead through arrays, and their
+ * first four names are checked. Without a type, each text is a path.
  */
 export type FieldPath<T, Above extends unknown[] = []> = unknown extends T
   ? string
@@ -328,7 +388,10 @@ export type FieldName<K extends string> = K extends `${string}${'.' | ',' | '\\'
   ? `${string}\\${string}`
   : K;
 
-/** `undefined` gives `bad_query`. It is listed because TypeScript infers it for the fields of the other branches. */
+/**
+ * `undefined` gives `bad_query`. It is listed because TypeScript infers it for the fields of the
+ * other branches.
+ */
 export type Branch<T = unknown> = {
   readonly [P in FieldPath<T>]?: Scalar | Conditions | undefined;
 };
@@ -341,9 +404,15 @@ export interface SelectQuery<T = unknown> extends Query<T> {
   select: Paths<T>;
 }
 
-/** A row of a query with `select`. No schema checks it, so rows that are `invalid` as documents come, too. */
+/**
+ * A row of a query with `select`. No schema checks it, so rows that are `invalid` as documents
+ * come, too.
+ */
 export interface Projection<T = unknown> extends Pick<Row, 'key' | 'collection' | 'pending'> {
-  /** The selected fields that the row has, nested as in the row: `{ customer: { city: 'Oslo' } }`. They must not be changed. */
+  /**
+   * The selected fields that the row has, nested as in the row: `{ customer: { city: 'Oslo' } }`.
+   * They must not be changed.
+   */
   readonly fields: unknown extends T ? { readonly [name: string]: Json } : Selected<T>;
 }
 
@@ -351,7 +420,10 @@ export type Selected<T> = T extends readonly (infer E)[]
   ? readonly Selected<E>[]
   : { readonly [K in keyof T]?: Selected<T[K]> };
 
-/** Up to 8 aggregates in all. Each element of an array counts, and of concurrent values only the one that is shown. */
+/**
+ * Up to 8 aggregates in all. Each element of an array counts, and of concurrent values only the one
+ * that is shown.
+ */
 export type AggregateQuery<T = unknown> = Query<T> & {
   sum?: Paths<T>;
   min?: Paths<T>;
@@ -361,7 +433,10 @@ export type AggregateQuery<T = unknown> = Query<T> & {
 /** The aggregates of all matching rows, valid or not, by path. */
 export interface Aggregates {
   readonly count: number;
-  /** Of the numbers; 0 if there are none. It is rounded only at the end, so 0.1 and 0.2 give 0.3. An integer beyond 2^53 is a `bigint`. */
+  /**
+   * Of the numbers; 0 if there are none. It is rounded only at the end, so 0.1 and 0.2 give 0.3. An
+   * integer beyond 2^53 is a `bigint`.
+   */
   readonly sum: { readonly [path: string]: number | bigint };
   /** In the order `false`, `true`, numbers, texts; `null` if there is no such value. */
   readonly min: { readonly [path: string]: Scalar };
@@ -377,7 +452,10 @@ export interface LiveAggregates extends Aggregates {
   readonly error?: ShoalError;
 }
 
-/** A comparison holds only within one type. Of an array, a set or siblings, one element must meet all comparisons. */
+/**
+ * A comparison holds only within one type. Of an array, a set or siblings, one element must meet
+ * all comparisons.
+ */
 export interface Conditions {
   eq?: Scalar;
   lt?: Scalar;
@@ -403,7 +481,9 @@ export interface Page<R> {
   readonly rows: readonly R[];
   /** URL-safe text that leads to the next page, which can be empty; `undefined` on the last one. */
   readonly cursor: string | undefined;
-  /** False if a row is too large to be read. Without a quorum, the query fails with `unavailable`. */
+  /**
+   * False if a row is too large to be read. Without a quorum, the query fails with `unavailable`.
+   */
   readonly complete: boolean;
   /** The index that the nodes have used. */
   readonly index: string | null;
@@ -414,9 +494,10 @@ export interface Page<R> {
 }
 
 /**
- * Rows in order. `cursor` leads to those that `limit` has cut off. While `complete` is false, rows may be missing: the collection is
- * loading, or it has more than 1,000 keys and is still being searched, in slices that let the page respond.
- * `beyondRange` says that the query can match keys that this browser does not keep. Then `complete` stays false.
+ * Rows in order. `cursor` leads to those that `limit` has cut off. While `complete` is false, rows
+ * may be missing: the collection is loading, or it has more than 1,000 keys and is still being
+ * searched, in slices that let the page respond. `beyondRange` says that the query can match keys
+ * that this browser does not keep. Then `complete` stays false.
  */
 export type Rows<R> = readonly R[] & {
   readonly cursor?: string;
@@ -424,13 +505,19 @@ export type Rows<R> = readonly R[] & {
   readonly beyondRange: boolean;
 };
 
-/** The values that concurrent writes have left, by path; `''` is the whole key. The last one is shown. */
+/**
+ * The values that concurrent writes have left, by path; `''` is the whole key. The last one is
+ * shown.
+ */
 export type Conflicts = { readonly [path: string]: readonly Json[] };
 
 export interface Row<T = unknown> {
   /** Nodes return a key that is not UTF-8 as `{ base64 }`. A browser does not list such keys. */
   readonly key: string;
-  /** Plain JSON, which must not be changed: counters are numbers, sets are arrays, and bytes are `{ base64, content_type }`. */
+  /**
+   * Plain JSON, which must not be changed: counters are numbers, sets are arrays, and bytes are
+   * `{ base64, content_type }`.
+   */
   readonly value: T;
   readonly conflicts?: Conflicts;
   /** If the query was about all collections. */
@@ -443,19 +530,26 @@ export interface Row<T = unknown> {
 
 /**
  * The state of the keys that this tab keeps.
- * - `remote`: it keeps none, or the path names a keyspace. `live` and `onChanges` throw `bad_request`.
- * - `loading`: this browser does not have all of them, so an empty result means nothing. Offline, `error` is `not_available_offline`.
- * - `failed`: the same, and waiting does not help; see `error`. Loading goes on when the cause has gone, as after a login.
+ * - `remote`: it keeps none, or the path names a keyspace. `live` and `onChanges` throw
+ *   `bad_request`.
+ * - `loading`: this browser does not have all of them, so an empty result means nothing. Offline,
+ *   `error` is `not_available_offline`.
+ * - `failed`: the same, and waiting does not help; see `error`. Loading goes on when the cause has
+ *   gone, as after a login.
  * - `cached`: it has a copy, but the nodes may have newer content.
  * - `live`: the copy has caught up, and changes arrive as they are made.
- * - `forbidden`: the user may not read it, and the copy was deleted. The client asks again at once after a change of `groups`, and
- *   otherwise at least once a minute.
- * - `gone`: the keyspace does not exist. The copy was deleted, and follows the next keyspace with that name.
+ * - `forbidden`: the user may not read it, and the copy was deleted. The client asks again at once
+ *   after a change of `groups`, and otherwise at least once a minute.
+ * - `gone`: the keyspace does not exist. The copy was deleted, and follows the next keyspace with
+ *   that name.
  */
 export type CollectionState =
   'remote' | 'loading' | 'failed' | 'cached' | 'live' | 'forbidden' | 'gone';
 
-/** The keys that meet all given members, compared by their bytes in UTF-8. An empty range, or a bound over 512 bytes, gives `bad_request`. */
+/**
+ * The keys that meet all given members, compared by their bytes in UTF-8. An empty range, or a
+ * bound over 512 bytes, gives `bad_request`.
+ */
 export interface KeyRange {
   /** The least key, inclusive. */
   from?: string;
@@ -466,8 +560,9 @@ export interface KeyRange {
 
 export interface CollectionOptions {
   /**
-   * The keys to download and follow: all, none, or a range such as `{ from: '2026-09' }`. For other keys, `get`, `find`, `count` and
-   * `aggregate` ask the nodes, and writes still work offline. This option only widens what the tab keeps; `Source.keep` also narrows.
+   * The keys to download and follow: all, none, or a range such as `{ from: '2026-09' }`. For other
+   * keys, `get`, `find`, `count` and `aggregate` ask the nodes, and writes still work offline. This
+   * option only widens what the tab keeps; `Source.keep` also narrows.
    * Default: the range that this tab has named for the path, or else all.
    */
   keep?: boolean | KeyRange;
@@ -487,35 +582,43 @@ export interface Changed<T> {
   readonly pending: boolean;
 }
 
-/** What `Documents` and `Collection` share. Queries return `R`, the feed has values of type `V`, and `S` is what is stored. */
+/**
+ * What `Documents` and `Collection` share. Queries return `R`, the feed has values of type `V`, and
+ * `S` is what is stored.
+ */
 export interface Source<R, V, S = V> extends Observable<CollectionState> {
   readonly path: string;
   readonly state: CollectionState;
   /** What this tab keeps: `{}` for all keys, `null` for none. A prefix shows as its bounds. */
   readonly range: { readonly from?: string; readonly to?: string } | null;
   /**
-   * The error with which a node last refused to send changes; `null` once one sends them again. The client keeps trying, and
-   * leaves a node that is cut off or has too many watches. A lost connection or login shows here only while the copy is incomplete.
+   * The error with which a node last refused to send changes; `null` once one sends them again. The
+   * client keeps trying, and leaves a node that is cut off or has too many watches. A lost
+   * connection or login shows here only while the copy is incomplete.
    */
   readonly error: ShoalError | null;
   /**
-   * Resolves when this browser has this tab's range (default: all keys), which it keeps from now on. Meanwhile, calls `onProgress` with the number
-   * of keys that have arrived. Fails if it is `failed`, `forbidden`, `gone` or released. It waits through errors that may pass, which `error` shows.
+   * Resolves when this browser has this tab's range (default: all keys), which it keeps from now
+   * on. Meanwhile, calls `onProgress` with the number of keys that have arrived. Fails if it is
+   * `failed`, `forbidden`, `gone` or released. It waits through errors that may pass, which `error`
+   * shows.
    */
   loaded(options?: { signal?: AbortSignal; onProgress?: (keys: number) => void }): Promise<this>;
   /**
-   * Returns this collection with another level: `await orders.level('each').insert(order).acked`. At `global` and `each`, `get`,
-   * `find`, `count` and `aggregate` ask the nodes even if the collection is kept here. Live results have no level.
+   * Returns this collection with another level: `await orders.level('each').insert(order).acked`.
+   * At `global` and `each`, `get`, `find`, `count` and `aggregate` ask the nodes even if the
+   * collection is kept here. Live results have no level.
    */
   level(level: Level): this;
   /**
-   * Sets the range of this tab; `loaded` waits for it. The browser keeps the smallest range that covers those of all open tabs, and
-   * deletes other rows, also offline. Writes that wait are still sent. Widening downloads the whole new range.
+   * Sets the range of this tab; `loaded` waits for it. The browser keeps the smallest range that
+   * covers those of all open tabs, and deletes other rows, also offline. Writes that wait are still
+   * sent. Widening downloads the whole new range.
    */
   keep(range: true | KeyRange): void;
   /**
-   * Stops keeping the collection for this tab. The browser deletes its copy, unless another open tab keeps it.
-   * Writes that wait are still sent.
+   * Stops keeping the collection for this tab. The browser deletes its copy, unless another open
+   * tab keeps it. Writes that wait are still sent.
    */
   release(): void;
   /** Deletes the content of a key, whatever its type. */
@@ -523,31 +626,41 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
   /** Returns a page of rows with only the selected fields. */
   find(query: SelectQuery<V | S>, options?: FindOptions): Promise<Page<Projection<S>>>;
   /**
-   * Returns a page of rows. If this browser keeps all keys that the query can match, they come from its copy once that is loaded, and include pending
-   * writes. Otherwise they come from the nodes, without pending writes. Can fail with `not_available_offline` or `needs_index`.
+   * Returns a page of rows. If this browser keeps all keys that the query can match, they come from
+   * its copy once that is loaded, and include pending writes. Otherwise they come from the nodes,
+   * without pending writes. Can fail with `not_available_offline` or `needs_index`.
    */
   find(query?: Query<V | S>, options?: FindOptions): Promise<Page<R>>;
-  /** Returns the number of rows on all pages, valid or not. Fails like `find`, and with `unavailable` if too few replicas respond. */
+  /**
+   * Returns the number of rows on all pages, valid or not. Fails like `find`, and with
+   * `unavailable` if too few replicas respond.
+   */
   count(query?: Query<V | S>, options?: FindOptions): Promise<number>;
   /**
-   * Returns sums, minima and maxima: `(await orders.aggregate({ sum: 'cents' })).sum.cents`. Fails like `count`, and with `limit` if a sum
-   * has over 400 digits on one side of the point, or if `min` or `max` meet a text of over 4 KiB.
+   * Returns sums, minima and maxima: `(await orders.aggregate({ sum: 'cents' })).sum.cents`. Fails
+   * like `count`, and with `limit` if a sum has over 400 digits on one side of the point, or if
+   * `min` or `max` meet a text of over 4 KiB.
    */
   aggregate(query: AggregateQuery<V | S>, options?: FindOptions): Promise<Aggregates>;
-  /** Follows aggregates of this browser's copy. It keeps all matching rows in memory, and adds them up again when one changes. */
+  /**
+   * Follows aggregates of this browser's copy. It keeps all matching rows in memory, and adds them
+   * up again when one changes.
+   */
   live(query: AggregateQuery<V | S>): Live<LiveAggregates>;
   /** Follows rows with only the selected fields. */
   live(query: SelectQuery<V | S>): Live<Rows<Projection<S>>>;
   /**
-   * Returns the rows of this browser's copy with pending writes, and keeps them up to date. A row is the same object until it
-   * changes or is acknowledged. Equal queries give the same object, so a component can call this while it renders.
+   * Returns the rows of this browser's copy with pending writes, and keeps them up to date. A row
+   * is the same object until it changes or is acknowledged. Equal queries give the same object, so
+   * a component can call this while it renders.
    */
   live(query?: Query<V | S>): Live<Rows<R>>;
   /**
-   * Calls `listener` with the rows that this browser has, and from then on with those that change, in no particular order. Many
-   * rows come in several calls, and none before this one returns. `complete` says that the collection is loaded and the listener
-   * has caught up with it once; when that changes, `rows` may be empty. Returns a function that ends the calls.
-   * Throws `bad_request` if a `prefix` reaches beyond `range`.
+   * Calls `listener` with the rows that this browser has, and from then on with those that change,
+   * in no particular order. Many rows come in several calls, and none before this one returns.
+   * `complete` says that the collection is loaded and the listener has caught up with it once; when
+   * that changes, `rows` may be empty. Returns a function that ends the calls. Throws `bad_request`
+   * if a `prefix` reaches beyond `range`.
    */
   onChanges(
     listener: (rows: readonly Changed<V>[], complete: boolean) => void,
@@ -556,27 +669,36 @@ export interface Source<R, V, S = V> extends Observable<CollectionState> {
 }
 
 /**
- * JSON objects that merge by field. The `id` of a document is its key: it is not stored as a field, and hides a field of that name.
- * It works in `order`, and in `where` outside of `or`. Results are the output of the schema, and must not be changed; other conditions apply
- * to the stored fields.
+ * JSON objects that merge by field. The `id` of a document is its key: it is not stored as a field,
+ * and hides a field of that name. It works in `order`, and in `where` outside of `or`. Results are
+ * the output of the schema, and must not be changed; other conditions apply to the stored fields.
  *
- * Each write has up to 256 fields, and shows whole or not at all, here and for all other readers. It replaces what this tab shows.
- * If the browser does not have the collection, or if another writer has changed the type of one of its fields, it replaces what the
- * nodes have when it is delivered. A write that the schema refuses throws `invalid`, with `problem.issues`.
+ * Each write has up to 256 fields, and shows whole or not at all, here and for all other readers.
+ * It replaces what this tab shows. If the browser does not have the collection, or if another
+ * writer has changed the type of one of its fields, it replaces what the nodes have when it is
+ * delivered. A write that the schema refuses throws `invalid`, with `problem.issues`.
  */
 export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   /** Creates a document, or replaces all of it. The default `id` is random. */
   insert(document: In | Omit<In, 'id'>): Write & { readonly id: string };
   /**
-   * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values replace it. The schema checks the
-   * result, if this browser has the document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails with
-   * `not_found` if the document is absent, and has no effect if it is deleted concurrently. Elsewhere it creates an absent document.
-   * The fields keep the lifetime that this tab shows, or has last read with `get` or `find`.
+   * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values
+   * replace it. The schema checks the result, if this browser has the document. Fails with
+   * `wrong_type` if the key has a plain value. Under `delete_wins` it fails with `not_found` if the
+   * document is absent, and has no effect if it is deleted concurrently. Elsewhere it creates an
+   * absent document. The fields keep the lifetime that this tab shows, or has last read with `get`
+   * or `find`.
    */
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
-  /** Returns a document; `null` if it is absent or invalid. Asks a node if needed, and can then fail with `not_available_offline`. */
+  /**
+   * Returns a document; `null` if it is absent or invalid. Asks a node if needed, and can then fail
+   * with `not_available_offline`.
+   */
   get(id: string, options?: { signal?: AbortSignal }): Promise<T | null>;
-  /** Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid. Throws `bad_request` outside of `range`. */
+  /**
+   * Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid.
+   * Throws `bad_request` outside of `range`.
+   */
   live(id: string): Live<T | null | undefined>;
   live(query: AggregateQuery<T | Omit<In, 'id'>>): Live<LiveAggregates>;
   live(query: SelectQuery<T | Omit<In, 'id'>>): Live<Rows<Projection<Omit<In, 'id'>>>>;
@@ -585,13 +707,19 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   pending(id: string): boolean;
   /** `undefined` if there are none. Writing a field resolves its conflict. */
   conflicts(id: string): Conflicts | undefined;
-  /** The rows that results leave out: no objects, or refused by the schema. From the first use on, it fills in the background. */
+  /**
+   * The rows that results leave out: no objects, or refused by the schema. From the first use on,
+   * it fills in the background.
+   */
   readonly invalid: Live<
     readonly { readonly id: string; readonly value: unknown; readonly issues: readonly Issue[] }[]
   >;
 }
 
-/** Keys of any type. Rows have plain JSON; a handle has the typed value, such as the bytes of a register. */
+/**
+ * Keys of any type. Rows have plain JSON; a handle has the typed value, such as the bytes of a
+ * register.
+ */
 export interface Collection<V = unknown> extends Source<Row<V>, V> {
   register<T extends Value | Storable<T> = Value>(key: string): Register<T>;
   counter(key: string): Counter;
@@ -600,7 +728,9 @@ export interface Collection<V = unknown> extends Source<Row<V>, V> {
   map(key: string): MapHandle;
 }
 
-/** A schema of Zod, Valibot, ArkType or another library that implements https://standardschema.dev. */
+/**
+ * A schema of Zod, Valibot, ArkType or another library that implements https://standardschema.dev.
+ */
 export interface StandardSchema<In, Out> {
   readonly '~standard': {
     readonly validate: (value: unknown) => unknown;
@@ -614,14 +744,15 @@ export interface Issue {
 }
 
 /**
- * A write. Its value shows at once. The promise resolves when the write is durable in this browser. It fails if the
- * write is refused or cannot be stored (`storage`), and then the value no longer shows.
+ * A write. Its value shows at once. The promise resolves when the write is durable in this browser.
+ * It fails if the write is refused or cannot be stored (`storage`), and then the value no longer
+ * shows.
  * If no code awaits it, that is an unhandled rejection.
  */
 export interface Write extends Promise<void> {
   /**
-   * Resolves when as many nodes have the write as the keyspace requires. Fails if the write was given up. Programs
-   * can ignore this failure, because `outbox.rejected` lists such writes.
+   * Resolves when as many nodes have the write as the keyspace requires. Fails if the write was
+   * given up. Programs can ignore this failure, because `outbox.rejected` lists such writes.
    */
   readonly acked: Promise<Acked>;
 }
@@ -629,8 +760,9 @@ export interface Write extends Promise<void> {
 /** The result of a write that nodes have acknowledged. */
 export interface Acked {
   /**
-   * Whether the key is crowded, so that the write was made without this browser's session. It then counts more than
-   * once if it was sent again after a lost response. Otherwise it counts exactly once.
+   * Whether the key is crowded, so that the write was made without this browser's session. It then
+   * counts more than once if it was sent again after a lost response. Otherwise it counts exactly
+   * once.
    */
   readonly atLeastOnce: boolean;
 }
@@ -644,8 +776,8 @@ export interface Handle<T> extends Observable<T | undefined> {
   /** Whether the nodes may have newer content, because the collection is not `live`. */
   readonly fromCache: boolean;
   /**
-   * Returns the value, from a node if the collection is not kept here. Fails with `not_available_offline` if no
-   * node can be reached.
+   * Returns the value, from a node if the collection is not kept here. Fails with
+   * `not_available_offline` if no node can be reached.
    */
   get(options?: { signal?: AbortSignal }): Promise<T>;
   /** Removes the content, whatever its type. */
@@ -665,17 +797,29 @@ export interface Change {
   and(other: Change): Change;
 }
 
-/** Adds a whole number (default: 1) to a field that is an integer or missing. Concurrent additions all count. */
+/**
+ * Adds a whole number (default: 1) to a field that is an integer or missing. Concurrent additions
+ * all count.
+ */
 export function add(by?: number | bigint): Change;
-/** Appends the elements that an array of texts and integers lacks. The array keeps its order. A missing field becomes a sorted set. */
+/**
+ * Appends the elements that an array of texts and integers lacks. The array keeps its order. A
+ * missing field becomes a sorted set.
+ */
 export function addToSet(...elements: (string | number | bigint)[]): Change;
 /** Removes all copies of these elements from such a field. A concurrent addition wins. */
 export function removeFromSet(...elements: (string | number | bigint)[]): Change;
 
 export interface Register<T = Value> extends Handle<T | null> {
-  /** All values that were written at the same time. The array is the same as long as nothing changes. */
+  /**
+   * All values that were written at the same time. The array is the same as long as nothing
+   * changes.
+   */
   readonly siblings: readonly T[];
-  /** When the last of the siblings expires, in milliseconds since 1970; `undefined` if one never does, or if there is none. */
+  /**
+   * When the last of the siblings expires, in milliseconds since 1970; `undefined` if one never
+   * does, or if there is none.
+   */
   readonly expiresAt: number | undefined;
   /** Replaces the values that this tab shows. */
   put(value: T): Write;
@@ -703,7 +847,9 @@ export interface MapHandle extends Handle<{ readonly [field: string]: unknown }>
   register<T extends Value | Storable<T> = Value>(field: string): Register<T>;
   /** Also reads and edits a written integer. */
   counter(field: string): Counter;
-  /** Also reads and edits a written array of texts and integers. `register` shows it in its order. */
+  /**
+   * Also reads and edits a written array of texts and integers. `register` shows it in its order.
+   */
   set<T extends Element = Element>(field: string): SetHandle<T>;
   flag(field: string): Flag;
   map(field: string): MapHandle;
@@ -711,16 +857,17 @@ export interface MapHandle extends Handle<{ readonly [field: string]: unknown }>
 
 export class ShoalError extends Error {
   /**
-   * A stable code for programs: one of those of the nodes, or `offline`, `not_available_offline`, `not_taken`,
-   * `uncertain`, `pending`, `closed`, `store_newer`, `store_older`, `store_damaged`, `storage`, `no_token`, `other_user`,
-   * `config`, `invalid`.
+   * A stable code for programs: one of those of the nodes, or `offline`, `not_available_offline`,
+   * `not_taken`, `uncertain`, `pending`, `closed`, `store_newer`, `store_older`, `store_damaged`,
+   * `storage`, `no_token`, `other_user`, `config`, `invalid`.
    */
   readonly code: string;
   /** Whether the same call may succeed later. */
   readonly retryable: boolean;
   /**
-   * Details: a versioned key's `version`, `value` or `fence`, the `place` of a `bad_query`, the `command` for `needs_index`,
-   * `resource` and `retry_after_ms` for `overloaded`, and `quota`, `scope` and `limit` for `quota_exceeded`.
+   * Details: a versioned key's `version`, `value` or `fence`, the `place` of a `bad_query`, the
+   * `command` for `needs_index`, `resource` and `retry_after_ms` for `overloaded`, and `quota`,
+   * `scope` and `limit` for `quota_exceeded`.
    */
   readonly problem?: Readonly<{
     version?: number;
@@ -736,7 +883,10 @@ export class ShoalError extends Error {
     issues?: readonly Issue[];
     idempotency_key?: string;
   }>;
-  /** After `refused`: each action of the transaction whose condition does not hold. `at` is its address as it was passed. */
+  /**
+   * After `refused`: each action of the transaction whose condition does not hold. `at` is its
+   * address as it was passed.
+   */
   readonly unmet?: readonly Readonly<{
     index: number;
     at: string | readonly string[];

@@ -1,5 +1,5 @@
-// The client with its WebAssembly module inside, for bundlers and servers that carry only scripts. It is a third
-// larger.
+// The client with its WebAssembly module inside, for bundlers and servers that carry only scripts.
+// It is a third larger.
 
 import module from './engine_inline.js';
 import { open as openWith } from './page/open.js';

@@ -18,8 +18,8 @@ async function compiled(wasm) {
   if (typeof wasm === 'string' || wasm instanceof URL) wasm = await fetch(wasm);
   if (!(wasm instanceof Response)) return WebAssembly.compile(wasm);
   if (!wasm.ok) throw new Error(`${wasm.url} responds with ${wasm.status}`);
-  // Browsers can compile the file while it arrives, and cache the result, only if the server sends its content
-  // type.
+  // Browsers can compile the file while it arrives, and cache the result, only if the server sends
+  // its content type.
   const isNamed = wasm.headers.get('content-type')?.startsWith('application/wasm');
   return isNamed
     ? WebAssembly.compileStreaming(wasm)

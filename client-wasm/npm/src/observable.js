@@ -1,19 +1,21 @@
-// The base of all objects that change: listeners, and waiting for a condition. Listeners are called at the end of an
-// iteration of the event loop, once for all its changes, or earlier by `notifyNow`.
+// The base of all objects that change: listeners, and waiting for a condition. Listeners are called
+// at the end of an iteration of the event loop, once for all its changes, or earlier by
+// `notifyNow`.
 
 import { ShoalError } from './errors.js';
 
 export const closed = () => new ShoalError('closed', 'this client was closed');
 
-// Most calls of `notifyNow` that take effect in one iteration. A loop of writes must not render after each one.
+// Most calls of `notifyNow` that take effect in one iteration. A loop of writes must not render
+// after each one.
 const EARLY_MAX = 8;
 // The listeners of each object that has changed since they were called.
 const due = new Set();
 let earlyCount = 0;
 let isNotifying = false;
 
-// Calls the listeners before the current event handler returns. After that, React resets a controlled input to the
-// old value, which moves the caret.
+// Calls the listeners before the current event handler returns. After that, React resets a
+// controlled input to the old value, which moves the caret.
 export function notifyNow() {
   if (earlyCount++ === 0) queueMicrotask(() => (earlyCount = 0));
   if (earlyCount <= EARLY_MAX) notify();
@@ -83,8 +85,8 @@ export class Observable {
     });
   }
 
-  // Yields the current state, and then each new one. If several changes come quickly, only the last state is
-  // yielded.
+  // Yields the current state, and then each new one. If several changes come quickly, only the last
+  // state is yielded.
   async *watch({ signal } = {}) {
     for (;;) {
       const seen = this.getSnapshot();
@@ -103,7 +105,8 @@ export class Observable {
   }
 }
 
-// A value that is computed from `source`. `compute` must return the same object as long as nothing changes.
+// A value that is computed from `source`. `compute` must return the same object as long as nothing
+// changes.
 export class Derived extends Observable {
   constructor(source, compute) {
     super();

@@ -1,6 +1,7 @@
 /**
- * The client for servers, such as Node.js. It has no replica and needs only `fetch` and WebCrypto. A write resolves when the nodes have
- * acknowledged it. The methods are those of the Python client, in camel case.
+ * The client for servers, such as Node.js. It has no replica and needs only `fetch` and WebCrypto.
+ * A write resolves when the nodes have acknowledged it. The methods are those of the Python client,
+ * in camel case.
  *
  * ```js
  * const shoal = new Client(process.env.SHOAL_URL, { token: process.env.SHOAL_TOKEN });
@@ -31,17 +32,26 @@ export { ShoalError };
 export type { Action, Lease, LockOptions } from './consistent.js';
 export type { Aggregates, FieldPath, Level, Query, Where } from './index.js';
 
-/** `'docs/users/ada'`, which is split at each slash, or `['docs', 'users', name]` if a part comes from a user. */
+/**
+ * `'docs/users/ada'`, which is split at each slash, or `['docs', 'users', name]` if a part comes
+ * from a user.
+ */
 export type Address = string | readonly (string | Uint8Array)[];
 
 export interface ClientOptions {
   /** A function is called before each request, so it should keep its token for a while. */
   token?: string | (() => string | Promise<string>);
-  /** Longest duration of a call, retries included; of an iteration or an aggregate, for each page. Default: 10,000. */
+  /**
+   * Longest duration of a call, retries included; of an iteration or an aggregate, for each page.
+   * Default: 10,000.
+   */
   timeoutMs?: number;
   /** The region to use. Default: the nearest one that stores the keyspace. */
   region?: string;
-  /** Whether to move to another region when this one fails. The client returns after a healthy minute. Default: true. */
+  /**
+   * Whether to move to another region when this one fails. The client returns after a healthy
+   * minute. Default: true.
+   */
   failover?: boolean;
   /** The default of each call's `level`. */
   level?: Level;
@@ -59,9 +69,15 @@ export interface CallOptions {
 export type LevelOptions = CallOptions & { level?: Level };
 export type ReadOptions = LevelOptions & { r?: number };
 export type WriteOptions = LevelOptions & { w?: number };
-/** After so many seconds, or at so many milliseconds since 1970. Default: the lifetime of the read `after`, or else the keyspace's `ttl`. */
+/**
+ * After so many seconds, or at so many milliseconds since 1970. Default: the lifetime of the read
+ * `after`, or else the keyspace's `ttl`.
+ */
 export type Expiry = { expiresIn?: number; expiresAt?: number | null };
-/** With `below`, the collections below the address count as well. That costs as much as a request to the whole keyspace. */
+/**
+ * With `below`, the collections below the address count as well. That costs as much as a request to
+ * the whole keyspace.
+ */
 export type Scope = LevelOptions & { below?: boolean };
 export type ScanOptions = Scope & Omit<Query, 'where' | 'order'>;
 export type FindOptions<T> = Scope & Query<T>;
@@ -70,37 +86,52 @@ export type Changes<T, C> = unknown extends T ? object : Patch<T, C>;
 
 export interface After<R> extends Fenced {
   /**
-   * The write replaces only what this read has seen, and unchanged numbers keep all their digits. In a consistent keyspace it fails with
-   * `changed`, `exists` or `absent` unless the key is still as it was read. `null` is no condition.
+   * The write replaces only what this read has seen, and unchanged numbers keep all their digits.
+   * In a consistent keyspace it fails with `changed`, `exists` or `absent` unless the key is still
+   * as it was read. `null` is no condition.
    */
   after?: R | null;
 }
 
-/** Each method fails with a `ShoalError`; with `config` for an unknown option. Nothing was stored, except after an `UnknownOutcome`. */
+/**
+ * Each method fails with a `ShoalError`; with `config` for an unknown option. Nothing was stored,
+ * except after an `UnknownOutcome`.
+ */
 export class Client implements AsyncDisposable {
   /**
-   * `nodes` is the `shoal://` URL that `shoal connect-info` prints, or URLs such as `'https://n1:7400,https://n2:7400'`. `fetch` cannot
-   * check a pin, so set `NODE_EXTRA_CA_CERTS` to the file that `shoal connect-info --ca` prints. Use one client for the whole program.
+   * `nodes` is the `shoal://` URL that `shoal connect-info` prints, or URLs such as
+   * `'https://n1:7400,https://n2:7400'`. `fetch` cannot check a pin, so set `NODE_EXTRA_CA_CERTS`
+   * to the file that `shoal connect-info --ca` prints. Use one client for the whole program.
    */
   constructor(nodes: string | URL | readonly (string | URL)[], options?: ClientOptions);
-  /** Returns the client with the nodes and the user of a page. It needs a connection, does not see pending writes, and ends only with `db`. */
+  /**
+   * Returns the client with the nodes and the user of a page. It needs a connection, does not see
+   * pending writes, and ends only with `db`.
+   */
   static of(db: Shoal): Client;
-  /** Ends the watches and the renewal of locks. Calls in flight go on, and new ones fail with `closed`. */
+  /**
+   * Ends the watches and the renewal of locks. Calls in flight go on, and new ones fail with
+   * `closed`.
+   */
   close(): Promise<void>;
   [Symbol.asyncDispose](): Promise<void>;
 
   /** Reads a key as plain JSON; `null` if it is absent. */
   getDocument<T = unknown>(address: Address, options?: ReadOptions): Promise<Document<T> | null>;
-  /** Writes a whole document of up to 256 fields. With `after`, it fails with `counter_changed` if it cannot tell which additions were read. */
+  /**
+   * Writes a whole document of up to 256 fields. With `after`, it fails with `counter_changed` if
+   * it cannot tell which additions were read.
+   */
   putDocument<T extends object = object>(
     address: Address,
     value: T,
     options?: WriteOptions & Expiry & After<Document>,
   ): Promise<Written>;
   /**
-   * Changes up to 256 fields by a JSON merge patch (RFC 7396). A value can also be an `Operation`, or an array of them for a set.
-   * A patch creates an absent document; under `delete_wins` it fails with `not_found`. A consistent keyspace takes no `Operation`, but
-   * `where`, which fails with `unmatched` or `absent`.
+   * Changes up to 256 fields by a JSON merge patch (RFC 7396). A value can also be an `Operation`,
+   * or an array of them for a set. A patch creates an absent document; under `delete_wins` it fails
+   * with `not_found`. A consistent keyspace takes no `Operation`, but `where`, which fails with
+   * `unmatched` or `absent`.
    */
   patch<T = unknown>(
     address: Address,
@@ -109,15 +140,19 @@ export class Client implements AsyncDisposable {
   ): Promise<Written>;
   /** Reads a key of any type. An absent key is an entry that `isAbsent`. */
   get<T = unknown>(address: Address, options?: ReadOptions): Promise<Entry<T>>;
-  /** Writes a JSON value, or a `Uint8Array` of `contentType`. Without `after`, it replaces the present value. */
+  /**
+   * Writes a JSON value, or a `Uint8Array` of `contentType`. Without `after`, it replaces the
+   * present value.
+   */
   put(
     address: Address,
     value: unknown,
     options?: WriteOptions & Expiry & After<Entry> & { contentType?: string },
   ): Promise<Written>;
   /**
-   * Replaces the siblings of a register by the result of `merge`, and keeps their expiry. A concurrent write becomes a new sibling;
-   * under `lww`, one of the two is lost. In a consistent keyspace, `merge` gets no value or one, and is called again.
+   * Replaces the siblings of a register by the result of `merge`, and keeps their expiry. A
+   * concurrent write becomes a new sibling; under `lww`, one of the two is lost. In a consistent
+   * keyspace, `merge` gets no value or one, and is called again.
    */
   update<T = unknown>(
     address: Address,
@@ -125,7 +160,10 @@ export class Client implements AsyncDisposable {
     options?: WriteOptions & { expiresIn?: number },
   ): Promise<Written>;
   delete(address: Address, options?: WriteOptions & After<Entry | Document>): Promise<Written>;
-  /** Applies an operation. It counts once, however often the client has to send it, unless the result says `atLeastOnce`. */
+  /**
+   * Applies an operation. It counts once, however often the client has to send it, unless the
+   * result says `atLeastOnce`.
+   */
   apply(
     address: Address,
     operation: Operation,
@@ -138,22 +176,34 @@ export class Client implements AsyncDisposable {
     addresses: readonly Address[],
     options?: LevelOptions,
   ): Promise<(Entry<T> | ShoalError)[]>;
-  /** Applies up to 1,000 independent operations. They have no session, so the request is not repeated once it may be stored. */
+  /**
+   * Applies up to 1,000 independent operations. They have no session, so the request is not
+   * repeated once it may be stored.
+   */
   applyMany(
     operations: readonly (readonly [Address, Operation])[],
     options?: WriteOptions,
   ): Promise<(Written | ShoalError)[]>;
 
-  /** Writes a JSON value into an absent key of a consistent keyspace, or fails with `exists`. Returns its version. */
+  /**
+   * Writes a JSON value into an absent key of a consistent keyspace, or fails with `exists`.
+   * Returns its version.
+   */
   create(address: Address, value: unknown, options?: CallOptions & Expiry): Promise<number>;
-  /** Writes a JSON value if the key still has `version`, or fails with `changed` or `absent`. Returns the new version. */
+  /**
+   * Writes a JSON value if the key still has `version`, or fails with `changed` or `absent`.
+   * Returns the new version.
+   */
   replace(
     address: Address,
     version: number,
     value: unknown,
     options?: CallOptions & Expiry & Fenced,
   ): Promise<number>;
-  /** Adds to a number in a consistent keyspace, or fails with `too_little` or `too_much`. Returns the result; beyond 2^53 as a `bigint`. */
+  /**
+   * Adds to a number in a consistent keyspace, or fails with `too_little` or `too_much`. Returns
+   * the result; beyond 2^53 as a `bigint`.
+   */
   add(
     address: Address,
     by: number | bigint,
@@ -162,9 +212,10 @@ export class Client implements AsyncDisposable {
   /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
   next(address: Address, count?: number, options?: CallOptions): Promise<number>;
   /**
-   * Applies up to 100 actions on different keys of consistent keyspaces, all or none. Fails with `refused` if conditions do not hold, which
-   * `error.unmet` lists, and with `conflict` if the keys stay busy. After an `UnknownOutcome`, pass the same actions and its
-   * `problem.idempotency_key` within a minute to learn the outcome.
+   * Applies up to 100 actions on different keys of consistent keyspaces, all or none. Fails with
+   * `refused` if conditions do not hold, which `error.unmet` lists, and with `conflict` if the keys
+   * stay busy. After an `UnknownOutcome`, pass the same actions and its `problem.idempotency_key`
+   * within a minute to learn the outcome.
    */
   commit(
     actions: readonly Action[],
@@ -173,17 +224,27 @@ export class Client implements AsyncDisposable {
   /** Reads up to 100 different keys of consistent keyspaces as they were at one moment. */
   snapshot<T = unknown>(addresses: readonly Address[], options?: CallOptions): Promise<Entry<T>[]>;
   /**
-   * Calls `work`, commits its writes if no key that it has read has changed, and returns its result. Otherwise it calls `work` again, so that
-   * must have no other effects. Fails as `commit` does. `timeoutMs` applies to each request, and ends the repetitions with `conflict`.
+   * Calls `work`, commits its writes if no key that it has read has changed, and returns its
+   * result. Otherwise it calls `work` again, so that must have no other effects. Fails as `commit`
+   * does. `timeoutMs` applies to each request, and ends the repetitions with `conflict`.
    */
   transaction<R>(work: (tx: Transaction) => R | Promise<R>, options?: CallOptions): Promise<R>;
-  /** Acquires a lock in a consistent keyspace, and renews its lease in the background. `timeoutMs` is the default of `wait`. */
+  /**
+   * Acquires a lock in a consistent keyspace, and renews its lease in the background. `timeoutMs`
+   * is the default of `wait`.
+   */
   lock(address: Address, options?: LockOptions & CallOptions): Promise<Lease>;
 
-  /** Yields the entries of a collection or keyspace, in the order of their collections and keys; all of them without a `limit`. */
+  /**
+   * Yields the entries of a collection or keyspace, in the order of their collections and keys; all
+   * of them without a `limit`.
+   */
   scan<T = unknown>(address: Address, options?: ScanOptions): AsyncGenerator<Entry<T>, void>;
   scanPage<T = unknown>(address: Address, options?: ScanOptions): Promise<Page<Entry<T>>>;
-  /** Yields the matching documents; all of them without a `limit`. Fails with `bad_query`, or `needs_index` if there are too many to sort. */
+  /**
+   * Yields the matching documents; all of them without a `limit`. Fails with `bad_query`, or
+   * `needs_index` if there are too many to sort.
+   */
   find<T = unknown>(
     address: Address,
     options?: NoInfer<FindOptions<T>>,
@@ -210,15 +271,20 @@ export class Client implements AsyncDisposable {
     address: Address,
     options?: NoInfer<CountOptions<T> & { sum?: Paths<T>; min?: Paths<T>; max?: Paths<T> }>,
   ): Promise<Aggregates>;
-  /** Deletes the keys of a collection or keyspace, and returns their number. `dryRun` only counts. After an error, call it again for the rest. */
+  /**
+   * Deletes the keys of a collection or keyspace, and returns their number. `dryRun` only counts.
+   * After an error, call it again for the rest.
+   */
   clear(
     address: Address,
     options?: Scope & WriteOptions & { prefix?: string; dryRun?: boolean },
   ): Promise<number>;
   /**
-   * Yields the content of a collection or keyspace (unless `initial` is false), and then every change. Store `change.position` after the
-   * work for a change, and pass it to continue there; the last changes may come again. The watch leaves a node that stops or hangs. It throws
-   * if no node has served it for `timeoutMs`, if the token is refused, and with `keyspace_gone` or `limit`. It ends when the client is closed.
+   * Yields the content of a collection or keyspace (unless `initial` is false), and then every
+   * change. Store `change.position` after the work for a change, and pass it to continue there; the
+   * last changes may come again. The watch leaves a node that stops or hangs. It throws if no node
+   * has served it for `timeoutMs`, if the token is refused, and with `keyspace_gone` or `limit`. It
+   * ends when the client is closed.
    */
   watch<T = unknown>(
     address: Address,
@@ -228,8 +294,9 @@ export class Client implements AsyncDisposable {
   files(path: string | readonly string[]): Files;
 
   /**
-   * Creates an index of one to four fields, unless the same one exists. It needs `admin`. The index serves each collection at or below
-   * `address`, or with `across` the whole keyspace. With `wait` the call returns when the index is built, however long that takes.
+   * Creates an index of one to four fields, unless the same one exists. It needs `admin`. The index
+   * serves each collection at or below `address`, or with `across` the whole keyspace. With `wait`
+   * the call returns when the index is built, however long that takes.
    */
   createIndex<T = unknown>(
     address: Address,
@@ -243,7 +310,10 @@ export class Client implements AsyncDisposable {
   keyspaces(
     options?: CallOptions,
   ): Promise<{ readonly name: string; readonly settings: { readonly [name: string]: Json } }[]>;
-  /** Lists the collections, or those at and `below` one, in no particular order. The nodes read all their content. */
+  /**
+   * Lists the collections, or those at and `below` one, in no particular order. The nodes read all
+   * their content.
+   */
   collections(
     keyspace: string,
     options?: LevelOptions & { prefix?: string; below?: string },
@@ -262,7 +332,10 @@ export class Client implements AsyncDisposable {
       grants: readonly string[];
     }>
   >;
-  /** Creates a group. That of a service, which needs `write:access`, has no members. The same `nonce` of 32 hex digits gives the same group. */
+  /**
+   * Creates a group. That of a service, which needs `write:access`, has no members. The same
+   * `nonce` of 32 hex digits gives the same group.
+   */
   createGroup(
     kind: string,
     options?: CallOptions & { nonce?: string },
@@ -275,7 +348,10 @@ export class Client implements AsyncDisposable {
   /** Adds a user by its id, or changes its role. Adding needs `write:access`. */
   addMember(group: string, user: string, role: string, options?: CallOptions): Promise<void>;
   removeMember(group: string, user: string, options?: CallOptions): Promise<void>;
-  /** Returns an invitation for one person, valid for `expiresIn` seconds (default and limit: 7 days). A page accepts its `code`. */
+  /**
+   * Returns an invitation for one person, valid for `expiresIn` seconds (default and limit: 7
+   * days). A page accepts its `code`.
+   */
   invite(
     group: string,
     role: string,
@@ -298,20 +374,34 @@ export class Client implements AsyncDisposable {
   deleteUser(id: string, options?: CallOptions): Promise<void>;
 }
 
-/** Some replica may have stored the write. Pass `write` to `repeat`; calling the first method again is another write. */
+/**
+ * Some replica may have stored the write. Pass `write` to `repeat`; calling the first method again
+ * is another write.
+ */
 export class UnknownOutcome extends ShoalError {
-  /** `null` if the request had no session, and in a consistent keyspace. Read the key then, and decide. */
+  /**
+   * `null` if the request had no session, and in a consistent keyspace. Read the key then, and
+   * decide.
+   */
   readonly write: PendingWrite | null;
 }
 
-/** A write with its number in a session. It is plain JSON, and counts once, however often `repeat` sends it in the next seven days. */
+/**
+ * A write with its number in a session. It is plain JSON, and counts once, however often `repeat`
+ * sends it in the next seven days.
+ */
 export type PendingWrite = { readonly [name: string]: Json };
 
-/** A change of one key. A removal takes away what its replica holds, or with `after` only what a read has seen. */
+/**
+ * A change of one key. A removal takes away what its replica holds, or with `after` only what a
+ * read has seen.
+ */
 export class Operation {
   /** Takes an operation of the JSON API, such as `{ document: { title: 'Milk' } }`. */
   constructor(document: object);
-  /** Writes a JSON value. In a keyspace with siblings, it replaces other values only with `after`. */
+  /**
+   * Writes a JSON value. In a keyspace with siblings, it replaces other values only with `after`.
+   */
   static put(value: unknown): Operation;
   static delete(): Operation;
   static counterAdd(by: number | bigint): Operation;
@@ -324,16 +414,27 @@ export class Operation {
   static flag(on: boolean): Operation;
   /** Returns the operation for a field of a map: `Operation.counterAdd(1).at('milk', 'wanted')`. */
   at(field: string, ...inner: string[]): Operation;
-  /** Returns the operation that replaces or removes only what `read` has seen, and keeps its lifetime. */
+  /**
+   * Returns the operation that replaces or removes only what `read` has seen, and keeps its
+   * lifetime.
+   */
   after(read: Entry | Document): Operation;
 }
 
-/** The writes are sent when the function has returned. An `add` or a `patch` must be the only write to its key, and the key's last use. */
+/**
+ * The writes are sent when the function has returned. An `add` or a `patch` must be the only write
+ * to its key, and the key's last use.
+ */
 export interface Transaction {
-  /** Returns the value of a key, after this transaction's own put or delete; `null` if it is absent. */
+  /**
+   * Returns the value of a key, after this transaction's own put or delete; `null` if it is absent.
+   */
   get<T = unknown>(address: Address): Promise<T | null>;
   snapshot<T = unknown>(addresses: readonly Address[]): Promise<(T | null)[]>;
-  /** Writes a JSON value. Unless it names a lifetime or has `newLifetime`, it keeps that of the value that was read. */
+  /**
+   * Writes a JSON value. Unless it names a lifetime or has `newLifetime`, it keeps that of the
+   * value that was read.
+   */
   put(
     address: Address,
     value: unknown,
@@ -350,11 +451,17 @@ export interface Transaction {
 }
 
 export interface ActionResult {
-  /** The new version after a write. After a check or a get, that of the value; `null` if the key is absent. */
+  /**
+   * The new version after a write. After a check or a get, that of the value; `null` if the key is
+   * absent.
+   */
   readonly version: number | null;
   /** The result of an addition, or the value of a get. */
   readonly value: unknown;
-  /** Whether a get lacks its value, because the commit had to be repeated and the key has changed since. */
+  /**
+   * Whether a get lacks its value, because the commit had to be repeated and the key has changed
+   * since.
+   */
   readonly superseded: boolean;
 }
 
@@ -387,13 +494,19 @@ export interface Projection<T = unknown> extends Names {
   readonly fields: unknown extends T ? { readonly [name: string]: Json } : Selected<T>;
 }
 
-/** The content of a key or of a map field. Its getters throw `type_conflict` if concurrent writes have left several types. */
+/**
+ * The content of a key or of a map field. Its getters throw `type_conflict` if concurrent writes
+ * have left several types.
+ */
 export interface Content<T = unknown> {
   /** One record of the JSON API for each type. */
   readonly documents: readonly Json[];
   readonly isAbsent: boolean;
   readonly type: 'register' | 'counter' | 'set' | 'flag' | 'map' | null;
-  /** A register's value, a number, a boolean, a `Set`, or an object for a map; `null` if absent. Throws `siblings` if a register has several values. */
+  /**
+   * A register's value, a number, a boolean, a `Set`, or an object for a map; `null` if absent.
+   * Throws `siblings` if a register has several values.
+   */
   readonly value: T | null;
   /** All concurrent values of a register. Throws `wrong_type` for other types. */
   readonly siblings: T[];
@@ -415,7 +528,10 @@ export interface Written {
   readonly fallbacks: number;
   /** Whether fewer acks were awaited than the keyspace requires. */
   readonly weak: boolean;
-  /** Whether the key had 200 sessions already. If the client had to send the write several times, it may then have counted each time. */
+  /**
+   * Whether the key had 200 sessions already. If the client had to send the write several times, it
+   * may then have counted each time.
+   */
   readonly atLeastOnce: boolean;
   /** The new version, in a consistent keyspace. */
   readonly version: number | null;
@@ -426,16 +542,28 @@ export interface Change<T = unknown> {
   readonly kind: 'changed' | 'deleted' | 'caught_up' | 'restarted';
   /** Absent, except after `changed`. It names the key after `deleted`, too. */
   readonly entry: Entry<T>;
-  /** Where `watch` can continue once the work for this event and all earlier ones is done. It can be some kilobytes long. */
+  /**
+   * Where `watch` can continue once the work for this event and all earlier ones is done. It can be
+   * some kilobytes long.
+   */
   readonly position: string;
 }
 
 export interface Page<R> {
-  /** As many as `limit` (by default 100), except at the end, or if the timeout passed while the page was filled. */
+  /**
+   * As many as `limit` (by default 100), except at the end, or if the timeout passed while the page
+   * was filled.
+   */
   readonly rows: R[];
-  /** Continues the same scan or query, in any client. `null` after the last page, which can be empty. */
+  /**
+   * Continues the same scan or query, in any client. `null` after the last page, which can be
+   * empty.
+   */
   readonly cursor: string | null;
-  /** False if a scan has left out a row that is too large to be read. A query fails with `limit` then. */
+  /**
+   * False if a scan has left out a row that is too large to be read. A query fails with `limit`
+   * then.
+   */
   readonly complete: boolean;
   /** The index that a query has used, and the number of rows that it has examined. */
   readonly index: string | null;
@@ -492,7 +620,8 @@ export type Profile = Readonly<{
 
 /**
  * The key with which an application's backend signs tokens for its users.
- * `shoal signing-key create NAME --grant write:app/user` registers one and prints it. Protect it like a password.
+ * `shoal signing-key create NAME --grant write:app/user` registers one and prints it. Protect it
+ * like a password.
  *
  * ```js
  * const key = new SigningKey(process.env.SHOAL_SIGNING_KEY);
@@ -516,9 +645,9 @@ export class SigningKey {
   constructor(jwk: string | object);
 
   /**
-   * Returns a token (RFC 7519) for `user` with these grants, valid for `lifetime` seconds (default: 600). Nodes
-   * refuse a token with grants that the key does not have. `audience` is for nodes with the setting
-   * `token_audience`.
+   * Returns a token (RFC 7519) for `user` with these grants, valid for `lifetime` seconds (default:
+   * 600). Nodes refuse a token with grants that the key does not have. `audience` is for nodes with
+   * the setting `token_audience`.
    */
   sign(
     user: string,
@@ -528,10 +657,12 @@ export class SigningKey {
 }
 
 /**
- * A template tag that puts names into a grant: grant`write:app/user:${name}`. Use it for every name that a user has
- * chosen. Grants are percent-encoded, so in a plain template the user `%61da` would get the collection of `ada`.
+ * A template tag that puts names into a grant: grant`write:app/user:${name}`. Use it for every name
+ * that a user has chosen. Grants are percent-encoded, so in a plain template the user `%61da` would
+ * get the collection of `ada`.
  *
- * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also covers `ada:x`.
+ * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also
+ * covers `ada:x`.
  */
 export function grant(texts: TemplateStringsArray, ...names: string[]): string;
 export type { Files } from './files/remote.js';

@@ -1,7 +1,9 @@
 // The client for servers. It has no replica: each call asks the nodes, by the JSON API.
 //
-// Shape: the methods, options and results are those of the Python client, in camel case. `client-py/tests/cases.json` tests both.
-// Invariant: it needs only `fetch` and WebCrypto. Source: docs/guides/server.md. Types and their documentation: server.d.ts.
+// Shape: the methods, options and results are those of the Python client, in camel case.
+// `client-py/tests/cases.json` tests both.
+// Invariant: it needs only `fetch` and WebCrypto. Source: docs/guides/server.md. Types and their
+// documentation: server.d.ts.
 
 import { Nodes, Versioned, acquire } from './consistent.js';
 import { ShoalError } from './errors.js';
@@ -124,7 +126,8 @@ export class Client extends Queries {
     const { w, level } = only(options, 'expiresIn w level');
     return this.#keys.inTurn(at, options, async (turn) => {
       const { call, settings } = turn;
-      // Without siblings, the write replaces values that a weak read has missed. So the caller must ask for it.
+      // Without siblings, the write replaces values that a weak read has missed. So the caller must
+      // ask for it.
       const mayBeWeak = settings.conflict === 'siblings' || (!settings.consistent && w != null);
       for (;;) {
         const after = await (mayBeWeak
@@ -264,7 +267,8 @@ export class Client extends Queries {
     return (body) => this.#nodes.transact(body, options);
   }
 
-  // Applies an operation after a read: with its context, or in a consistent keyspace with its version.
+  // Applies an operation after a read: with its context, or in a consistent keyspace with its
+  // version.
   #change(address, operation, options) {
     const at = atOf(address);
     const members = membersOf(operation);
@@ -323,7 +327,8 @@ function connect(nodes, options, closed) {
   );
 }
 
-// Returns the write of an operation, on the condition that the key is as the read `unchanged` has seen it.
+// Returns the write of an operation, on the condition that the key is as the read `unchanged` has
+// seen it.
 function post(at, members, options, unchanged) {
   const condition =
     unchanged &&

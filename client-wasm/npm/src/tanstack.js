@@ -1,7 +1,7 @@
 // Makes documents a collection of TanStack DB. Types and their documentation: tanstack.d.ts.
 //
-// Shape: the feed of changes, which includes pending writes, is TanStack DB's synced state. So a mutation ends when it is durable in
-// this browser, and a later refusal is one more change.
+// Shape: the feed of changes, which includes pending writes, is TanStack DB's synced state. So a
+// mutation ends when it is durable in this browser, and a later refusal is one more change.
 
 import { flawOf, isFields, stringify } from './values/json.js';
 

@@ -1,7 +1,8 @@
-// The sandbox for the tests of applications: replicas in memory, connected to a node in memory. No port is opened.
+// The sandbox for the tests of applications: replicas in memory, connected to a node in memory. No
+// port is opened.
 //
-// Shape: the node is `client-wasm/src/sandbox.rs`, and its links can be cut. Everything else is the ordinary
-// client.
+// Shape: the node is `client-wasm/src/sandbox.rs`, and its links can be cut. Everything else is the
+// ordinary client.
 
 import { ShoalError } from './errors.js';
 import { load } from './module.js';

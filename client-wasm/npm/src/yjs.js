@@ -1,12 +1,16 @@
-// A Yjs provider: keeps the updates of a document as keys of a collection. Types and their documentation: yjs.d.ts.
+// A Yjs provider: keeps the updates of a document as keys of a collection. Types and their
+// documentation: yjs.d.ts.
 //
-// Shape: an update is the registers `NAME/ID.INDEX.COUNT`, usually one. `ID` is `s` for a snapshot or `u` for an edit, the time,
-// and random digits. A snapshot is an update that contains others.
-// Without a connection, edits form *runs*, whose ids end in `_0`, `_1` and so on. Each update of a run contains the one before, and
-// replaces it in the browser unless it may have been sent (`replica/parking.js`).
-// With a connection, every write may have been sent. So while nodes delay writes, edits are merged in the stash (`page/stash.js`) instead.
-// Invariants: a key never gets another value. Compaction deletes a key only after nodes have acknowledged a snapshot, under a new
-// key, that contains it. So compactors need no coordination, and can stop at any point.
+// Shape: an update is the registers `NAME/ID.INDEX.COUNT`, usually one. `ID` is `s` for a snapshot
+// or `u` for an edit, the time, and random digits. A snapshot is an update that contains others.
+// Without a connection, edits form *runs*, whose ids end in `_0`, `_1` and so on. Each update of a
+// run contains the one before, and replaces it in the browser unless it may have been sent
+// (`replica/parking.js`).
+// With a connection, every write may have been sent. So while nodes delay writes, edits are merged
+// in the stash (`page/stash.js`) instead.
+// Invariants: a key never gets another value. Compaction deletes a key only after nodes have
+// acknowledged a snapshot, under a new key, that contains it. So compactors need no coordination,
+// and can stop at any point.
 
 import * as Y from 'yjs';
 
@@ -14,11 +18,14 @@ const KEY = /^(([su])\w+)\.(\d+)\.(\d+)$/;
 const RUN = /_(\d+)\.0\.1$/;
 // A quarter of the limit for values.
 const PART_BYTES_MAX = 256 << 10;
-// A provider compacts at this many updates, or up to twice as many, so that writers seldom do so together.
+// A provider compacts at this many updates, or up to twice as many, so that writers seldom do so
+// together.
 const COMPACTION_COUNT_MIN = 50;
-// A larger update is rewritten only with as many bytes of smaller ones. That bounds write amplification.
+// A larger update is rewritten only with as many bytes of smaller ones. That bounds write
+// amplification.
 const SMALL_BYTES_MAX = 16 << 10;
-// With this many of its updates pending, a provider writes no small ones by itself. Guess: no healthy node takes that long.
+// With this many of its updates pending, a provider writes no small ones by itself. Guess: no
+// healthy node takes that long.
 const PENDING_COUNT_MAX = 16;
 // The last events of a page. Neither comes in all cases.
 const LEAVING = ['pagehide', 'visibilitychange'];
@@ -45,11 +52,13 @@ export class ShoalProvider {
   #run;
   // The writes of edits that are not durable yet, with key and value.
   #volatile = new Map();
-  // By key, the parts of edits that the document contains and nodes may lack: `{ bytes, isRefused }`.
+  // By key, the parts of edits that the document contains and nodes may lack:
+  // `{ bytes, isRefused }`.
   #unconfirmed = new Map();
   // The keys that were retried for the sake of stored updates. That happens once.
   #retried = new Set();
-  // The keys that the running compaction replaces. They stay after a failure, which ends compaction for this provider.
+  // The keys that the running compaction replaces. They stay after a failure, which ends compaction
+  // for this provider.
   #replaced;
   #threshold = threshold();
 
@@ -348,7 +357,8 @@ export class ShoalProvider {
         total -= updates.pop().bytes.length;
 
       this.#replaced = new Set(updates.flatMap(({ parts }) => [...parts.keys()]));
-      // The state of a document has no deleted content, and includes the updates whose dependencies are missing.
+      // The state of a document has no deleted content, and includes the updates whose dependencies
+      // are missing.
       await acked(
         this.#put(this.#split('s', Y.encodeStateAsUpdate(documentOf(updates, this.doc)))),
       );

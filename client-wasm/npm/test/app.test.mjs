@@ -1,4 +1,5 @@
-// Installs the package from a node into an application with Vite, types and React (`app`), and opens that as its author would.
+// Installs the package from a node into an application with Vite, types and React (`app`), and
+// opens that as its author would.
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';

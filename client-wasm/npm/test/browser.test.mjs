@@ -1,4 +1,5 @@
-// Tests of the browser client in Chromium with real nodes: several devices, and the data that a browser stores.
+// Tests of the browser client in Chromium with real nodes: several devices, and the data that a
+// browser stores.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

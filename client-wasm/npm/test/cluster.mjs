@@ -29,7 +29,8 @@ export class Cluster {
     return Cluster.launch(base, ['--web-dir', FILES, ...more]);
   }
 
-  // Starts nodes that serve the build of the client that the program contains, instead of the fresh one.
+  // Starts nodes that serve the build of the client that the program contains, instead of the fresh
+  // one.
   static async startPlain(...more) {
     return Cluster.launch(await freePorts(), more);
   }
@@ -102,7 +103,8 @@ export class Cluster {
 
 export const NODES = ['n1', 'n2', 'n3'];
 
-// Starts a cluster for the tests of one file, and browsers when they need them. All of them end with the tests.
+// Starts a cluster for the tests of one file, and browsers when they need them. All of them end
+// with the tests.
 export async function open(...options) {
   const cluster = await Cluster.start(...options);
   const browsers = [];
@@ -118,7 +120,8 @@ export async function open(...options) {
       browsers.push(one);
       return one;
     },
-    // Stops a node's process, or lets it continue. The browser's own offline mode does not affect WebTransport.
+    // Stops a node's process, or lets it continue. The browser's own offline mode does not affect
+    // WebTransport.
     pull: (name) => cluster.signal(name, 'SIGSTOP'),
     plug: (name) => cluster.signal(name, 'SIGCONT'),
   };
@@ -142,8 +145,8 @@ export async function browser(
   return Object.assign(context, { directory });
 }
 
-// Starts Chromium. On a busy machine it sometimes crashes at its start. That has nothing to do with Shoal, so try
-// again.
+// Starts Chromium. On a busy machine it sometimes crashes at its start. That has nothing to do with
+// Shoal, so try again.
 async function launch(directory, args, attempts = 3) {
   try {
     return await chromium.launchPersistentContext(directory, { executablePath: CHROMIUM, args });
@@ -154,8 +157,8 @@ async function launch(directory, args, attempts = 3) {
   }
 }
 
-// Serves the client's files from a server that is not a node, as an application does. So pages load without any
-// node.
+// Serves the client's files from a server that is not a node, as an application does. So pages load
+// without any node.
 export async function site() {
   const types = { js: 'text/javascript', wasm: 'application/wasm', html: 'text/html' };
   const server = createSite(({ url }, response) => {
@@ -192,8 +195,8 @@ export async function connect(page, options = {}) {
   }, options);
 }
 
-// Waits until `look` returns `wanted` in the page; both are compared as JSON. If that never happens, the runner
-// ends the test.
+// Waits until `look` returns `wanted` in the page; both are compared as JSON. If that never
+// happens, the runner ends the test.
 export async function until(page, look, wanted) {
   const text = JSON.stringify(wanted);
   for (let last; ; await new Promise((done) => setTimeout(done, 20))) {
@@ -204,7 +207,8 @@ export async function until(page, look, wanted) {
   }
 }
 
-// Returns the first of three free ports in a row. The one before them is free, too, for the development login.
+// Returns the first of three free ports in a row. The one before them is free, too, for the
+// development login.
 async function freePorts() {
   for (;;) {
     const base = 20000 + Math.floor(Math.random() * 10000);

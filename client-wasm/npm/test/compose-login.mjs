@@ -1,4 +1,5 @@
-// Logs in at the compose cluster's development login, and uses the token at each node. `scripts/docker-test` runs this.
+// Logs in at the compose cluster's development login, and uses the token at each node.
+// `scripts/docker-test` runs this.
 
 import assert from 'node:assert/strict';
 import { codeFlow, request } from './oidc.mjs';

@@ -1,5 +1,6 @@
-// Checks that a browser on the same machine can use the nodes of the compose file. scripts/docker-test runs this,
-// with $SHOAL_URL and $DEMO_LINK from the greeting, and in $SHOAL_TOKEN a token with the right to write.
+// Checks that a browser on the same machine can use the nodes of the compose file.
+// scripts/docker-test runs this, with $SHOAL_URL and $DEMO_LINK from the greeting, and in
+// $SHOAL_TOKEN a token with the right to write.
 
 import { rmSync } from 'node:fs';
 import { browser, connect, until } from './cluster.mjs';
@@ -10,7 +11,8 @@ const urls = [7400, 7401, 7402].map((port) => `http://127.0.0.1:${port}`);
 
 const context = await browser();
 
-// The build of the client that the program contains has no empty page, so a health check serves as one.
+// The build of the client that the program contains has no empty page, so a health check serves as
+// one.
 async function tab(url, options) {
   const page = await context.newPage();
   await page.goto(`${url}/healthz`);
@@ -19,8 +21,8 @@ async function tab(url, options) {
 }
 
 try {
-  // Pages of different origins share no store, so they see each other's writes only through the cluster. Each page
-  // begins with the next node, because it must work when its own node is away.
+  // Pages of different origins share no store, so they see each other's writes only through the
+  // cluster. Each page begins with the next node, because it must work when its own node is away.
   const tabs = await Promise.all(
     urls.map((url, at) => tab(url, { token, nodes: urls[(at + 1) % urls.length] })),
   );

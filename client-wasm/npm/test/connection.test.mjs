@@ -86,7 +86,8 @@ test('after a change of certificates the client asks the cluster for the new has
     if (!response) return route.abort();
     const cluster = await response.json();
     if (isOld) cluster.certificate_hashes = ['00'.repeat(32)];
-    // After a slow handshake the client would stay with a WebSocket. No process listens on this port.
+    // After a slow handshake the client would stay with a WebSocket. No process listens on this
+    // port.
     else for (const node of cluster.nodes) node.websocket = ['ws://127.0.0.1:9/'];
     await route.fulfill({ response, json: cluster });
   });

@@ -1,4 +1,5 @@
-// The console as an operator uses it. Leaves screenshots in target/screenshots for a person to look at.
+// The console as an operator uses it. Leaves screenshots in target/screenshots for a person to look
+// at.
 
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';

@@ -1,4 +1,5 @@
-// Makes the picture that opens the README. After `cargo build` and `scripts/browser-client`, with the font Inter installed:
+// Makes the picture that opens the README. After `cargo build` and `scripts/browser-client`, with
+// the font Inter installed:
 //
 //     node client-wasm/npm/test/demo-picture.mjs
 

@@ -1,7 +1,8 @@
 // The client that the program contains, against the nodes of that program.
 //
-// The other tests use a fresh build of the client. The embedded one is renewed only now and then, so it can be older
-// than its nodes. If these tests fail after a change of the wire, run scripts/prebuilt-web.
+// The other tests use a fresh build of the client. The embedded one is renewed only now and then,
+// so it can be older than its nodes. If these tests fail after a change of the wire, run
+// scripts/prebuilt-web.
 
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';

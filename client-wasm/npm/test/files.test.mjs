@@ -41,7 +41,8 @@ async function pageOf(context, path, options) {
   return page;
 }
 
-// Returns the files of a replica in memory, whose requests for them go through `intercept(url, options, send)`.
+// Returns the files of a replica in memory, whose requests for them go through
+// `intercept(url, options, send)`.
 function replicaOf(t, path, intercept, options) {
   const real = fetch;
   const db = openReplica({ nodes: cluster.url() });

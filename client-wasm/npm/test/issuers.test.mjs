@@ -1,5 +1,5 @@
-// Tokens of OpenID Connect providers at a real node: those of `oidc-provider`, and forged ones of `jose`. The numbers of the
-// attacks are those of docs/design/login.md.
+// Tokens of OpenID Connect providers at a real node: those of `oidc-provider`, and forged ones of
+// `jose`. The numbers of the attacks are those of docs/design/login.md.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -52,7 +52,8 @@ const ec = pair('ec', 'ES256', 'ec', { namedCurve: 'P-256' });
 const foreign = pair('ec', 'ES256', 'ec', { namedCurve: 'P-256' });
 const ed = pair('ed', 'EdDSA', 'ed25519');
 
-// Providers that the tests control, each under a path. `keys` is a key set, or a function that responds in its place.
+// Providers that the tests control, each under a path. `keys` is a key set, or a function that
+// responds in its place.
 const fakes = {
   main: { keys: [rsa.jwk, ec.jwk, short.jwk, { ...rsa.jwk, kid: 'enc', use: 'enc' }] },
   other: { keys: [foreign.jwk] },
@@ -316,7 +317,8 @@ test('attack 5: a new key needs no new login under the same `kid`, or without on
   );
 });
 
-// This comes late, because the tests above have waited for longer than the pause between two fetches.
+// This comes late, because the tests above have waited for longer than the pause between two
+// fetches.
 test('attack 1: tokens that no key could make valid have caused no fetch', () => {
   const planned = Math.floor(process.uptime() / 600);
   assert.ok(fetchesOf('other') - (fakes.other.fetches ?? Infinity) <= planned);

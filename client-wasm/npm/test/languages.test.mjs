@@ -1,4 +1,5 @@
-// Writes a collection with every data type through each client, and checks that all clients read the same.
+// Writes a collection with every data type through each client, and checks that all clients read
+// the same.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';

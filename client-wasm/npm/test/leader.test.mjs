@@ -7,7 +7,8 @@ import { MemoryStore, openStore } from '../src/replica/store.js';
 import { Tabs } from '../src/replica/tabs.js';
 import { tokensOf } from '../src/replica/token.js';
 
-// Starts a leader for two nodes, of which n1 says that n2 is down. The time of the cluster is 0. `pass` moves the clock.
+// Starts a leader for two nodes, of which n1 says that n2 is down. The time of the cluster is 0.
+// `pass` moves the clock.
 function start(t, token, { store = new MemoryStore(), tell = () => {} } = {}) {
   let now = 0;
   t.mock.method(performance, 'now', () => now);

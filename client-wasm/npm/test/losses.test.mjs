@@ -1,4 +1,5 @@
-// The client drops and changes nothing without an error: values, edits, lifetimes, and the writes that wait when it closes.
+// The client drops and changes nothing without an error: values, edits, lifetimes, and the writes
+// that wait when it closes.
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';

@@ -19,7 +19,8 @@ export const post = (fields) => ({
   redirect: 'manual',
 });
 
-// Runs the code flow with PKCE, and submits `forms` in order. Returns the response of the token endpoint.
+// Runs the code flow with PKCE, and submits `forms` in order. Returns the response of the token
+// endpoint.
 export async function codeFlow(issuer, forms, verifier = VERIFIER) {
   const metadata = await (await fetch(`${issuer}/.well-known/openid-configuration`)).json();
   const cookies = new Map();

@@ -1,4 +1,5 @@
-// Documents and queries against real nodes, and in Chromium: the client gives what the nodes and SQLite give.
+// Documents and queries against real nodes, and in Chromium: the client gives what the nodes and
+// SQLite give.
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';

@@ -1,7 +1,8 @@
 // Runs the pages of docs/recipes as a reader would, one after the other on one cluster.
 //
-// Shape: a block after a line such as "`service.mjs`:" is a file. The blocks `sh` and `console` of a page form one shell script.
-// In `console`, commands begin with "$ ", and the other lines are their exact output. Each page also has the files of README.md.
+// Shape: a block after a line such as "`service.mjs`:" is a file. The blocks `sh` and `console` of
+// a page form one shell script. In `console`, commands begin with "$ ", and the other lines are
+// their exact output. Each page also has the files of README.md.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';

@@ -1,4 +1,5 @@
-// Failover, deadlines and regions of the client for servers, with scripted nodes and a virtual clock.
+// Failover, deadlines and regions of the client for servers, with scripted nodes and a virtual
+// clock.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -8,7 +9,8 @@ const NEVER = new Promise(() => {});
 const refuse = () =>
   Promise.reject(new TypeError('fetch failed', { cause: { syscall: 'connect' } }));
 
-// The first letters of a node's name are its region. `world[name](path, level)` can replace its responses. `sent` has the requests with data.
+// The first letters of a node's name are its region. `world[name](path, level)` can replace its
+// responses. `sent` has the requests with data.
 function start(t, settings, options) {
   let now = 0;
   t.mock.timers.enable({ apis: ['setTimeout'] });

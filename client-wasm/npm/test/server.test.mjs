@@ -1,4 +1,5 @@
-// The client for servers, against real nodes. client-py/tests/test_cases.py describes the shared cases.
+// The client for servers, against real nodes. client-py/tests/test_cases.py describes the shared
+// cases.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -9,7 +9,8 @@ const { cluster, device } = await open();
 const other = await Cluster.start();
 after(() => other.stop());
 
-// Returns a page whose closed client has left an addition to `key` unsent. Nodes are out of reach while `page.isCut`.
+// Returns a page whose closed client has left an addition to `key` unsent. Nodes are out of reach
+// while `page.isCut`.
 async function withUnsent(t, key) {
   const context = await device();
   t.after(() => context.close());

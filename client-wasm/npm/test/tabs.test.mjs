@@ -384,7 +384,8 @@ test('a tab that is about to be frozen lets another one lead, which serves the r
 
 test('a logout ends the other tabs of the account as well', async () => {
   const context = await device();
-  // The message may arrive when another tab could already lead. That tab must not store anything again.
+  // The message may arrive when another tab could already lead. That tab must not store anything
+  // again.
   await context.addInitScript(() => {
     globalThis.BroadcastChannel = class extends BroadcastChannel {
       set onmessage(hear) {

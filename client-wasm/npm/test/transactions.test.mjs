@@ -1,4 +1,5 @@
-// Transactions and lifetimes, with scripted nodes. client-py/tests/test_transactions.py describes the shared cases.
+// Transactions and lifetimes, with scripted nodes. client-py/tests/test_transactions.py describes
+// the shared cases.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -9,7 +10,8 @@ const cases = JSON.parse(
   readFileSync(new URL('../../../client-py/tests/transactions.json', import.meta.url)),
 );
 
-// Returns a client whose nodes give these responses, and whose clock stands still. It notes the requests in `sent`.
+// Returns a client whose nodes give these responses, and whose clock stands still. It notes the
+// requests in `sent`.
 function start(t, ...responses) {
   const db = { http: { urls: ['http://a', 'http://b'], check() {} }, sent: [] };
   t.mock.method(performance, 'now', () => 0);

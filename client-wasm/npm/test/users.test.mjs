@@ -1,5 +1,5 @@
-// Tests of an application with users: its backend signs tokens, and each user has a collection that no other user
-// can read.
+// Tests of an application with users: its backend signs tokens, and each user has a collection that
+// no other user can read.
 
 import assert from 'node:assert/strict';
 import { createServer } from 'node:http';

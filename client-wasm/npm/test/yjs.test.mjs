@@ -1,4 +1,5 @@
-// Tests of the Yjs provider: in the sandbox, and with nodes where writes are refused. app.test.mjs has those with an editor.
+// Tests of the Yjs provider: in the sandbox, and with nodes where writes are refused. app.test.mjs
+// has those with an editor.
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
@@ -158,7 +159,8 @@ test('edits that nodes delay share few writes, and are in the stash until then',
   }
   assert.deepEqual([written.length, stashed.size], [17, 1]);
 
-  // The provider's timer is earlier than this one, so only the acknowledgements can cause the last write.
+  // The provider's timer is earlier than this one, so only the acknowledgements can cause the last
+  // write.
   setTimeout(resume, 0);
   await (await editor(t, other)).shows(ada.text.toString());
   await eventually(() => stashed.size === 0);

@@ -47,7 +47,10 @@ tabs.onmessage = async () => {
 };
 tabs.postMessage('check');
 
-/** Returns an access token, or `null` if the user must sign in. Throws if the provider is unreachable. */
+/**
+ * Returns an access token, or `null` if the user must sign in. Throws if the provider is
+ * unreachable.
+ */
 export async function token() {
   return await locked(async () => {
     const user = await manager.getUser();

@@ -9,7 +9,9 @@ export const STATES = ['open', 'started', 'done'] as const;
 export const PRIORITIES = ['low', 'normal', 'urgent'] as const;
 export const ROLES = ['viewer', 'editor', 'admin'] as const;
 
-/** Returns the user that an owned key begins with. Nodes have checked it; a field could be forged. */
+/**
+ * Returns the user that an owned key begins with. Nodes have checked it; a field could be forged.
+ */
 export const ownerOf = (id: string) => id.split(':')[0];
 
 const Page = v.object({ id: v.string(), name: v.string(), text: v.string() });

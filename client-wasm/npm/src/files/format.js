@@ -1,7 +1,8 @@
 // How a file is stored as keys: its id, its chunks and its manifest. This module sends nothing.
 //
-// Shape: an *upload* is `{ stem, name, type, size, upload, sha256 }`, with a hash for each chunk that was sent. A finished one is a manifest.
-// The *stem* begins all keys of a file. Its id is the stem and a digest, which a stream has only at its end.
+// Shape: an *upload* is `{ stem, name, type, size, upload, sha256 }`, with a hash for each chunk
+// that was sent. A finished one is a manifest. The *stem* begins all keys of a file. Its id is the
+// stem and a digest, which a stream has only at its end.
 // Source: docs/formats/files.md.
 
 import { ShoalError } from '../errors.js';
@@ -30,8 +31,9 @@ export const notFound = (id) =>
 export const incomplete = (message) =>
   Object.assign(new ShoalError('incomplete', message), { retryable: true });
 
-// An upload's id begins with its start time. `now` is a node's clock, in milliseconds. A client commits an upload for 3 days, and a sweep
-// deletes its chunks only after 7, so no sweep deletes chunks during their commit. The negative ages allow for clock skew.
+// An upload's id begins with its start time. `now` is a node's clock, in milliseconds. A client
+// commits an upload for 3 days, and a sweep deletes its chunks only after 7, so no sweep deletes
+// chunks during their commit. The negative ages allow for clock skew.
 export const newUpload = (now) => hex(now, 12) + randomHex().slice(24);
 export const mayCommit = (upload, now) => isAged(upload, now, -0.5, 3);
 export const maySweep = (upload, now) => !isAged(upload, now, -1, 7);
@@ -104,7 +106,8 @@ export function checkKeyspace({ name, conflict, layout, ttl, ttl_max, n, r, w })
   );
 }
 
-// Returns the stem, name, type and size of a new file, without reading its data. The size of a stream is 0.
+// Returns the stem, name, type and size of a new file, without reading its data. The size of a
+// stream is 0.
 export function describe(data, { name = data?.name ?? '', type = data?.type || BINARY, prefix }) {
   if (!isShortText(name, 1024) || !isShortText(type, 256))
     throw new ShoalError(
@@ -129,13 +132,15 @@ export const encodeManifest = ({ name, type, size, upload, sha256 }) => ({
   sha256,
 });
 
-// Every reader sees the stem and the `upload` in the keys of the chunks, so a forged manifest can have both. This compares all fields.
+// Every reader sees the stem and the `upload` in the keys of the chunks, so a forged manifest can
+// have both. This compares all fields.
 export const isManifestOf = (file, json) =>
   Object.entries(encodeManifest(file)).every(
     ([name, value]) => JSON.stringify(json?.[name]) === JSON.stringify(value),
   );
 
-// Validates a stored manifest, which any writer of the collection can have forged. Returns it with the id of its file.
+// Validates a stored manifest, which any writer of the collection can have forged. Returns it with
+// the id of its file.
 export async function decodeManifest(stem, json) {
   const { file, name, type, size, chunk_bytes, upload, sha256 } = json ?? {};
   const isHex = (text, digits) => isText(text) && text.length === digits && !/[^0-9a-f]/.test(text);

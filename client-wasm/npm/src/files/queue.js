@@ -1,8 +1,10 @@
 // Sends the queued uploads and deletes of an account, and bounds its cache.
 //
-// Shape: each tab repeats one *step* under a Web Lock: it reads a job from the store, sends at most one chunk, and stores the progress.
-// So any tab continues where another has ended, and a tab without a token blocks no other.
-// Invariants: a step never overwrites a delete that came meanwhile. Only a commit or a delete takes a file out of the queue.
+// Shape: each tab repeats one *step* under a Web Lock: it reads a job from the store, sends at most
+// one chunk, and stores the progress. So any tab continues where another has ended, and a tab
+// without a token blocks no other.
+// Invariants: a step never overwrites a delete that came meanwhile. Only a commit or a delete takes
+// a file out of the queue.
 
 import { ShoalError } from '../errors.js';
 import { Turns, onAbort, sleep } from '../http/call.js';
@@ -83,7 +85,8 @@ export class FileQueue extends Observable {
     return (this.#lastAt = Math.max(this.#lastAt + 1, Date.now()));
   }
 
-  // Queues the upload that `prepare` resolves to, and returns it. The file counts as unsent meanwhile.
+  // Queues the upload that `prepare` resolves to, and returns it. The file counts as unsent
+  // meanwhile.
   async add(prepare, blob) {
     this.#count(1);
     try {

@@ -1,7 +1,10 @@
 // Files for servers, as `Client.files` returns them. Guide: docs/guides/files.md.
 
 export interface FileInfo {
-  /** The `prefix` and 96 hex digits, which end with a digest of the content, name and type. Store it in a document. */
+  /**
+   * The `prefix` and 96 hex digits, which end with a digest of the content, name and type. Store it
+   * in a document.
+   */
   readonly id: string;
   /** The name and the media type, as the uploader gave them. Do not trust them. */
   readonly name: string;
@@ -25,19 +28,23 @@ export interface FileCallOptions {
   timeoutMs?: number;
 }
 
-/** The files of one collection. A malformed id is `bad_request`, and a key with other content `wrong_type`. */
+/**
+ * The files of one collection. A malformed id is `bad_request`, and a key with other content
+ * `wrong_type`.
+ */
 export interface Files {
   /**
-   * Stores a new file, with one chunk of 256 KiB in memory at a time. Fails with `limit` above 1 GiB, and with `bad_request` in a
-   * keyspace that cannot hold files. After a failure or an abort, it first tries to delete what it has sent.
+   * Stores a new file, with one chunk of 256 KiB in memory at a time. Fails with `limit` above 1
+   * GiB, and with `bad_request` in a keyspace that cannot hold files. After a failure or an abort,
+   * it first tries to delete what it has sent.
    */
   put(
     data: Uint8Array | ArrayBuffer | Blob | ReadableStream<Uint8Array> | AsyncIterable<Uint8Array>,
     options?: FileOptions & FileCallOptions,
   ): Promise<FileInfo>;
   /**
-   * Fails with `not_found`, or with `incomplete` if a chunk is missing or wrong. The blob has the file's type only if that is a
-   * raster image, audio, video or PDF.
+   * Fails with `not_found`, or with `incomplete` if a chunk is missing or wrong. The blob has the
+   * file's type only if that is a raster image, audio, video or PDF.
    */
   get(id: string, options?: FileCallOptions): Promise<Blob>;
   /** Yields the verified chunks in order. Fails as `get` does, possibly after some chunks. */
@@ -48,6 +55,9 @@ export interface Files {
   list(options?: { prefix?: string } & FileCallOptions): AsyncGenerator<FileInfo, void>;
   /** Deletes a file, if it exists. Repeat it after a failure. */
   delete(id: string, options?: FileCallOptions): Promise<void>;
-  /** Deletes the chunks that belong to no file and are over 7 days old, and resolves to their number. Needs all regions. */
+  /**
+   * Deletes the chunks that belong to no file and are over 7 days old, and resolves to their
+   * number. Needs all regions.
+   */
   sweep(options?: { prefix?: string } & FileCallOptions): Promise<number>;
 }

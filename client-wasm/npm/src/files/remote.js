@@ -1,14 +1,17 @@
 // Reads and writes the keys of files over the JSON API. Types and their documentation: remote.d.ts.
 //
-// Shape: `Files` is what servers use. It shares the steps of `FileKeys` with the queue of a browser.
-// Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted before them. Each step can be repeated.
+// Shape: `Files` is what servers use. It shares the steps of `FileKeys` with the queue of a
+// browser.
+// Source: docs/formats/files.md. Invariants: a manifest is written after its chunks, and deleted
+// before them. Each step can be repeated.
 
 import { ShoalError } from '../errors.js';
 import { Call, only } from '../http/call.js';
 import { encodeAddress } from '../http/transaction.js';
 import * as format from './format.js';
 
-// A node reads the values also for a listing of keys, so a long page would read the chunks that a walk wants to skip.
+// A node reads the values also for a listing of keys, so a long page would read the chunks that a
+// walk wants to skip.
 const WALK_KEYS = 16;
 const PAGE_KEYS = 256;
 const DELETES_AT_ONCE = 4;
@@ -26,7 +29,8 @@ export class Files {
     const file = { ...format.describe(data, options), size: 0 };
     const chunks = format.chunksOf(data);
     try {
-      // Reading begins before any wait, because a stream of Node.js that fails without a reader ends the process.
+      // Reading begins before any wait, because a stream of Node.js that fails without a reader
+      // ends the process.
       let chunk = await nextOf(chunks, options.signal);
       Object.assign(file, await keys.begin());
       for (; chunk; chunk = await nextOf(chunks, options.signal)) {
@@ -78,7 +82,8 @@ export class Files {
 }
 
 // The requests of one call. `chunkMs` is the least time for an attempt that carries a chunk.
-// `own` has the writes that reads must show in any region. The queue of a browser has none, because it keeps its files.
+// `own` has the writes that reads must show in any region. The queue of a browser has none, because
+// it keeps its files.
 export class FileKeys {
   #transport;
   #base;

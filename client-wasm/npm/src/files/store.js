@@ -1,9 +1,12 @@
-// The files that a browser holds: in a database of their own, so that a large one never delays a commit of the replica.
+// The files that a browser holds: in a database of their own, so that a large one never delays a
+// commit of the replica.
 //
-// Shape: an *entry* has a `key` and a `state`: `queued` (an upload, or with `isDelete` a delete), `cached`, or `swept` (the time of a
-// sweep). Its blob is in another table, so that progress does not write it again.
-// `change(key, next, blob)` atomically replaces an entry by `next(entry)`, which returns `null` to remove it and nothing to leave it.
-// It resolves to that result. Invariant: each upload and each cached entry has its blob, and no other entry has one.
+// Shape: an *entry* has a `key` and a `state`: `queued` (an upload, or with `isDelete` a delete),
+// `cached`, or `swept` (the time of a sweep). Its blob is in another table, so that progress does
+// not write it again.
+// `change(key, next, blob)` atomically replaces an entry by `next(entry)`, which returns `null` to
+// remove it and nothing to leave it. It resolves to that result. Invariant: each upload and each
+// cached entry has its blob, and no other entry has one.
 
 import { ShoalError } from '../errors.js';
 

@@ -1,6 +1,7 @@
 // The time and the signal of one call to the JSON API, and the queues in which calls wait.
 //
-// Units: milliseconds of `performance.now()`. Invariant: no timer outlasts its wait, so an idle client lets its process end.
+// Units: milliseconds of `performance.now()`. Invariant: no timer outlasts its wait, so an idle
+// client lets its process end.
 
 import { ShoalError } from '../errors.js';
 import { isObject } from '../values/json.js';
@@ -32,7 +33,8 @@ export class Call {
     return Object.assign(new Call(this.leftMs * share, this.signal), { ms: this.ms });
   }
 
-  // Returns the result of `work(signal)`. Fails with the reason of the call's signal, or after `ms` with `timeout`, and aborts the work.
+  // Returns the result of `work(signal)`. Fails with the reason of the call's signal, or after `ms`
+  // with `timeout`, and aborts the work.
   async wait(what, work, ms = this.leftMs) {
     const timeout = () => new ShoalError('timeout', `timed out waiting for ${what}`);
     this.signal?.throwIfAborted();
@@ -59,7 +61,8 @@ export class Call {
 export class Turns {
   #queues = new Map();
 
-  // Returns the result of `work()`, which begins when fewer than `count` others run under this name.
+  // Returns the result of `work()`, which begins when fewer than `count` others run under this
+  // name.
   async take(name, call, work, count = 1) {
     const queue = this.#queues.get(name) ?? { running: 0, waiting: new Set() };
     this.#queues.set(name, queue);
@@ -88,7 +91,8 @@ export class Turns {
 
 const listeners = new WeakMap();
 
-// Calls `listener` when `signal` is aborted, and returns a function that ends this. Node.js warns of a signal with eleven listeners of its own.
+// Calls `listener` when `signal` is aborted, and returns a function that ends this. Node.js warns
+// of a signal with eleven listeners of its own.
 export function onAbort(signal, listener) {
   if (signal?.aborted) listener();
   else if (signal && !listeners.has(signal)) {
@@ -123,7 +127,8 @@ export function checkTimeout(ms) {
   );
 }
 
-// Returns the options of a method, which may have these names. A misspelled condition or lifetime must not pass unnoticed.
+// Returns the options of a method, which may have these names. A misspelled condition or lifetime
+// must not pass unnoticed.
 export function only(options = {}, names = '', common = 'signal timeoutMs') {
   const known = `${names} ${common}`.trim().split(' ');
   if (!isObject(options))

@@ -1,6 +1,8 @@
-// The requests that concern users and groups, of servers and of pages. Their results are the JSON of the API.
+// The requests that concern users and groups, of servers and of pages. Their results are the JSON
+// of the API.
 //
-// Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts once.
+// Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts
+// once.
 // Source: docs/reference/http.md#groups. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';

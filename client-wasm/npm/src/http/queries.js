@@ -7,8 +7,9 @@ import { Totals, operandsOfPage } from '../query/totals.js';
 import { noteDigits } from '../values/digits.js';
 import { exactValues } from '../values/terms.js';
 
-// Returns one page of a query, joined from as many as the nodes need to fill it. `ask(body, signal)` gets one of those.
-// `convert` makes a result of a row, or leaves it out. `digits` gets the rows that have long numbers.
+// Returns one page of a query, joined from as many as the nodes need to fill it.
+// `ask(body, signal)` gets one of those. `convert` makes a result of a row, or leaves it out.
+// `digits` gets the rows that have long numbers.
 export async function find(ask, query, signal, convert, digits) {
   const limit = new Query(query).limit ?? PAGE_ROWS;
   const all = {

@@ -1,7 +1,10 @@
-// Commits, snapshots, and the loop that reads, computes and commits by versions. This file needs neither a replica nor a connection.
+// Commits, snapshots, and the loop that reads, computes and commits by versions. This file needs
+// neither a replica nor a connection.
 //
-// Shape: `send(body)` posts to `/v1/transaction` until there is a verdict, and resolves to the response or throws a `ShoalError`.
-// Invariants: all that one run of a function has read existed at one moment. A run is repeated only if it has changed nothing.
+// Shape: `send(body)` posts to `/v1/transaction` until there is a verdict, and resolves to the
+// response or throws a `ShoalError`.
+// Invariants: all that one run of a function has read existed at one moment. A run is repeated only
+// if it has changed nothing.
 // Source: docs/guides/transactions.md. Types and their documentation: consistent.d.ts.
 
 import { ShoalError } from '../errors.js';

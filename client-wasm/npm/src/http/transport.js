@@ -1,15 +1,23 @@
-// Sends requests to the JSON API: chooses a node, bounds each attempt, and decides whether to try again.
+// Sends requests to the JSON API: chooses a node, bounds each attempt, and decides whether to try
+// again.
 //
 // Shape: a *request* has `method` and `path` (after `/v1/`), and optionally
 // - `parameters`, `headers` and `body`, and the `keyspaces` whose data it carries;
-// - `repeat`, the effect of sending a write twice: `counts_once` or `counts_again`; and `mayBeStored` if it was sent before;
-// - `read(body, headers)`, which makes the result. A `ShoalError` that it throws is a refusal, and any other error a foreign response;
-// - `mayBeAbsent`, if `read` takes `not_found`, and `canFallBack`, if the first `unavailable` ends it;
-// - `guard(request, region, send)`, which makes each attempt, and can send other requests to the chosen node;
-// - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a number of nodes to `skip`.
-// *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn from `failed` and `served`.
+// - `repeat`, the effect of sending a write twice: `counts_once` or `counts_again`; and
+//   `mayBeStored` if it was sent before;
+// - `read(body, headers)`, which makes the result. A `ShoalError` that it throws is a refusal, and
+//   any other error a foreign response;
+// - `mayBeAbsent`, if `read` takes `not_found`, and `canFallBack`, if the first `unavailable` ends
+//   it;
+// - `guard(request, region, send)`, which makes each attempt, and can send other requests to the
+//   chosen node;
+// - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a
+//   number of nodes to `skip`.
+// *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn
+// from `failed` and `served`.
 // Source: docs/design/requests.md#retries.
-// Invariants: a write that may be stored is never reported as refused. One that would count again is then not repeated.
+// Invariants: a write that may be stored is never reported as refused. One that would count again
+// is then not repeated.
 
 import { ShoalError } from '../errors.js';
 import { parseWithDigits } from '../values/digits.js';
@@ -42,11 +50,13 @@ const NODE_PART = 0.9;
 const REQUESTS_MAX = 64;
 const PAUSE_FIRST_MS = 25;
 export const PAUSE_MS_MAX = 1000;
-// The settings of a keyspace are fetched again after this time, because another one may have taken its name.
+// The settings of a keyspace are fetched again after this time, because another one may have taken
+// its name.
 const SETTINGS_MS = 60_000;
 // A page asks a node last for this long after a failure.
 const AVOID_MS = 60_000;
-// A transport that fails fast gives each attempt this time. It is longer than the default deadline of a node.
+// A transport that fails fast gives each attempt this time. It is longer than the default deadline
+// of a node.
 const FAST_ATTEMPT_MS = 15_000;
 // It adds up to this time to the delay of a rate quota.
 const JITTER_MS = 100;
@@ -64,7 +74,8 @@ export function transportOf(db) {
 }
 
 // Returns the transport for the queries and groups of a browser's client, which has this `http`.
-// It fails fast, because a page that cannot reach its nodes should say so at once, and go on with its replica.
+// It fails fast, because a page that cannot reach its nodes should say so at once, and go on with
+// its replica.
 export function fastTransportOf(http) {
   if (!fastTransports.has(http)) {
     const options = {
@@ -86,8 +97,9 @@ export class Transport {
   #slots = [];
   #stamp = 0;
 
-  // `check` throws if no call may begin now, and `closed` is a signal. `token`, `timeoutMs`, `level` and `fetch` are those of `Client`.
-  // With `failsFast`, a request ends when each node has failed once, unless one has named a delay. Nodes then use their default deadline.
+  // `check` throws if no call may begin now, and `closed` is a signal. `token`, `timeoutMs`,
+  // `level` and `fetch` are those of `Client`. With `failsFast`, a request ends when each node has
+  // failed once, unless one has named a delay. Nodes then use their default deadline.
   constructor(options, routesOf) {
     this.#options = options;
     this.timeoutMs = checkTimeout(options.timeoutMs ?? 10_000);
@@ -101,7 +113,8 @@ export class Transport {
     return new Call(checkTimeout(timeoutMs ?? this.timeoutMs), signal);
   }
 
-  // Sends an idempotent request, and resolves to `{ body, headers }`. Throws the error of the last attempt, whatever earlier ones have stored.
+  // Sends an idempotent request, and resolves to `{ body, headers }`. Throws the error of the last
+  // attempt, whatever earlier ones have stored.
   async send(
     method,
     path,
@@ -153,7 +166,8 @@ export class Transport {
     }
   }
 
-  // Sends the write `requestOf(idempotencyKey)`, which counts once. A sequence slot takes one write at a time.
+  // Sends the write `requestOf(idempotencyKey)`, which counts once. A sequence slot takes one write
+  // at a time.
   async decide(requestOf, call) {
     const slot = this.#slots.pop() ?? newSlot();
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
@@ -259,7 +273,8 @@ export class Transport {
       if (error === undefined) return (this.routes.served(node, [...skipped, ...failed]), result);
       if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
 
-      // A node that enforces a rate quota has not failed. So it is not passed over, and gets the next attempt, too.
+      // A node that enforces a rate quota has not failed. So it is not passed over, and gets the
+      // next attempt, too.
       if (failsFast && error.problem?.quota === 'rate') {
         await waitForQuota(error, call);
         continue;
@@ -322,7 +337,8 @@ export class Transport {
     }
   }
 
-  // Checks that a node responds at all, before it gets a write that cannot be repeated at another one.
+  // Checks that a node responds at all, before it gets a write that cannot be repeated at another
+  // one.
   async #probe(node, call, ms) {
     if (this.routes.urls.length === 1) return;
     const url = new URL(`${node}/healthz`);
@@ -431,13 +447,15 @@ export function unreachable(url, cause) {
   );
 }
 
-// Whether a further attempt may succeed. Another node may have a certificate that this client trusts, or another region.
+// Whether a further attempt may succeed. Another node may have a certificate that this client
+// trusts, or another region.
 export const mayGoOn = ({ code, retryable }, failed, { count }) =>
   ['untrusted', 'wrong_region'].includes(code)
     ? failed.length < count
     : retryable && code !== 'stale';
 
-// Returns how long to wait: not at all until each node was tried, unless the node has named a delay.
+// Returns how long to wait: not at all until each node was tried, unless the node has named a
+// delay.
 export function pauseAfter(error, failed, { count }) {
   const rounds = Math.floor(failed.length / count);
   const named = error.code === 'no_token' ? PAUSE_MS_MAX : error.problem?.retry_after_ms;
@@ -456,11 +474,13 @@ async function waitForQuota(error, call) {
   await sleep(ms, call.signal);
 }
 
-// Ends a request that fails fast, once each node has failed. `refusal` is the latest error that a node has sent.
+// Ends a request that fails fast, once each node has failed. `refusal` is the latest error that a
+// node has sent.
 function checkRound({ failed, refusal }, route) {
   if (failed.length < route.count) return;
   if (!refusal) throw new ShoalError('offline', 'no node responds');
-  // The refusal of one node says more than the silence of a later one. If it names a delay, waiting helps.
+  // The refusal of one node says more than the silence of a later one. If it names a delay, waiting
+  // helps.
   if (refusal.problem.retry_after_ms === undefined) throw refusal;
 }
 

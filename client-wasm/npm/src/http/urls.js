@@ -2,8 +2,8 @@
 
 import { ShoalError } from '../errors.js';
 
-// Returns the origins that the option `nodes` names. `fetch` cannot check the pin of a `shoal://` URL, so the platform verifies
-// those nodes, except on this machine.
+// Returns the origins that the option `nodes` names. `fetch` cannot check the pin of a `shoal://`
+// URL, so the platform verifies those nodes, except on this machine.
 export const originsOf = (nodes) =>
   [nodes]
     .flat()

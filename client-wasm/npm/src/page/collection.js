@@ -10,7 +10,8 @@ import { stringify } from '../values/json.js';
 import { projectionOf, rowOf } from '../values/views.js';
 import { COUNTER, FLAG, Handle, MAP, REGISTER, SET, checkKey } from './handles.js';
 
-// Most rows in one call of a feed's listener, and the time after which the next call waits for another task.
+// Most rows in one call of a feed's listener, and the time after which the next call waits for
+// another task.
 const FEED_ROWS = 200;
 const FEED_MS = 10;
 
@@ -24,8 +25,9 @@ const remoteRow =
     pending: false,
   });
 
-// What collections and documents share. `access` is the client's part for one path (`Shoal.#access`). `form` converts rows:
-// `local(key, reading)` and `remote(row)` to results, and `changed(key, reading)` for the feed. Each may leave a row out.
+// What collections and documents share. `access` is the client's part for one path
+// (`Shoal.#access`). `form` converts rows: `local(key, reading)` and `remote(row)` to results, and
+// `changed(key, reading)` for the feed. Each may leave a row out.
 export class Source extends Observable {
   #access;
   #form;
@@ -213,7 +215,8 @@ export class Collection extends Source {
   }
 }
 
-// Calls `listener` with `convert(key, reading)` of all rows, and then of those that change. Returns a function that ends this.
+// Calls `listener` with `convert(key, reading)` of all rows, and then of those that change. Returns
+// a function that ends this.
 export function feed(rows, convert, listener, prefix = '', range) {
   const due = new Set();
   const shown = new Set();

@@ -1,8 +1,9 @@
 // The documents of a collection, checked by a Standard Schema.
 //
-// Shape: a row is checked when a result needs it, once for each reading. A write is checked by its preview, so the schema sees
-// what readers will see.
-// Invariant: the `id` of a document is its key, whatever its fields say. Policies prove authorship by keys.
+// Shape: a row is checked when a result needs it, once for each reading. A write is checked by its
+// preview, so the schema sees what readers will see.
+// Invariant: the `id` of a document is its key, whatever its fields say. Policies prove authorship
+// by keys.
 
 import { ShoalError } from '../errors.js';
 import { Derived, Variable } from '../observable.js';
@@ -198,8 +199,9 @@ const viewOf = ({ expires_at, fields }) => [
   },
 ];
 
-// Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a field ends with its document
-// in any case. It gets no date for that, because the document may be prolonged before an offline update arrives.
+// Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a
+// field ends with its document in any case. It gets no date for that, because the document may be
+// prolonged before an offline update arrives.
 function keptExpiry(rows, key, path, conflict) {
   const view = (!rows.knows(key) && rows.lifetimes.get(key)) || rows.get(key)?.view || [];
   // A read of a node can be old. A date that has passed would make the update vanish.

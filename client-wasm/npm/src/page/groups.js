@@ -11,8 +11,9 @@ const RETRY_MS = 3000;
 // Many refusals in this time cause one request.
 const SOON_MS = 50;
 
-// Returns `groups`, and `refresh`, to be called when the stored answers may be outdated. `client` has `shoal`, `hasUser`,
-// `requests` (a `MemberGroups`), `save(values)` and `announce()`, which tells all tabs of a change.
+// Returns `groups`, and `refresh`, to be called when the stored answers may be outdated. `client`
+// has `shoal`, `hasUser`, `requests` (a `MemberGroups`), `save(values)` and `announce()`, which
+// tells all tabs of a change.
 export function groupsOf({ shoal, hasUser, requests, save, announce }) {
   const mine = new Variable(shoal);
   // Numbers of the last list that was asked for, and of the one that shows.
@@ -50,7 +51,8 @@ export function groupsOf({ shoal, hasUser, requests, save, announce }) {
     try {
       result = await sent;
     } catch (error) {
-      // After a lost attempt, the transport reports `unknown`. A page gets the reason, such as `offline`, and sees the outcome in `mine`.
+      // After a lost attempt, the transport reports `unknown`. A page gets the reason, such as
+      // `offline`, and sees the outcome in `mine`.
       throw error.code === 'unknown' && error.cause ? error.cause : error;
     } finally {
       // Even a change that has failed may be stored.

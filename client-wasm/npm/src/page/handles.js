@@ -1,7 +1,8 @@
-// Typed handles for an object, or for one field of a map. Reads are served from this tab's memory, and writes
-// show at once.
-// To add a data type: its handle and `TYPES` here, `VALUES` in `values/object.js`, `CHANGES` in `preview.js`, and the
-// operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the places that are still missing.
+// Typed handles for an object, or for one field of a map. Reads are served from this tab's memory,
+// and writes show at once.
+// To add a data type: its handle and `TYPES` here, `VALUES` in `values/object.js`, `CHANGES` in
+// `preview.js`, and the operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the
+// places that are still missing.
 
 import { ShoalError } from '../errors.js';
 import { Observable } from '../observable.js';
@@ -102,8 +103,8 @@ export class Handle extends Observable {
     return this.#access.reading(this.key);
   }
 
-  // Returns the live content of this type, `null` if there is none. It is the same object as long as nothing
-  // changes.
+  // Returns the live content of this type, `null` if there is none. It is the same object as long
+  // as nothing changes.
   #live() {
     const reading = this.#reading();
     if (reading !== this.#seen.reading) {
@@ -127,7 +128,8 @@ const NONE = Object.freeze([]);
 const NO_ELEMENTS = new Set();
 const NO_FIELDS = Object.freeze({});
 
-// The types: how each one shows its live content (`undefined`: unknown, `null`: none), and its operations.
+// The types: how each one shows its live content (`undefined`: unknown, `null`: none), and its
+// operations.
 const shows =
   (empty, of = (live) => live) =>
   (live) =>

@@ -1,7 +1,8 @@
 // This tab's copy of the collections that the page uses.
 //
-// Shape: three layers. Pages have the server's state, encoded; in the leading tab they are the engine's own. Above them
-// are the engine's readings of the keys with open writes, and above those this tab's latest writes.
+// Shape: three layers. Pages have the server's state, encoded; in the leading tab they are the
+// engine's own. Above them are the engine's readings of the keys with open writes, and above those
+// this tab's latest writes.
 // Source: docs/decisions/0089.
 
 import { ShoalError, warn } from '../errors.js';
@@ -84,8 +85,8 @@ export class Mirror {
   }
 }
 
-// Returns a reading with writes on top of it. The view is computed only when it is used, because a thousand writes
-// may come before that.
+// Returns a reading with writes on top of it. The view is computed only when it is used, because a
+// thousand writes may come before that.
 function previewed(told, writes) {
   const before = told ?? NOTHING;
   let view;
@@ -115,10 +116,12 @@ class Rows extends Observable {
   #ends = new Map();
   #nextEnd = Infinity;
   #timer;
-  // Writes of this tab that are not durable yet, by key. They show on top of the reading until it includes them.
+  // Writes of this tab that are not durable yet, by key. They show on top of the reading until it
+  // includes them.
   #own = new Map();
-  // Those of them that a reading of the leading tab has included. A reading no longer names a write once a node has
-  // acknowledged it, and the news that the write is durable may have been lost with an earlier leading tab.
+  // Those of them that a reading of the leading tab has included. A reading no longer names a write
+  // once a node has acknowledged it, and the news that the write is durable may have been lost with
+  // an earlier leading tab.
   #included = new WeakSet();
   // The keys that have changed last, and the number of all changes.
   #changes = [];
@@ -127,7 +130,8 @@ class Rows extends Observable {
   fetched = new Map();
   // By key: a view with the expiries that a node has shown last, also in a query (`documents.js`).
   lifetimes = new Map();
-  // By key: the exact value that a query of nodes has shown, if it has long numbers (`values/digits.js`).
+  // By key: the exact value that a query of nodes has shown, if it has long numbers
+  // (`values/digits.js`).
   digits = new Map();
   // Whether the leading tab has reported the collection.
   isTold = false;
@@ -137,7 +141,8 @@ class Rows extends Observable {
   isKept = false;
   // The last range that this tab has kept.
   range = ALL;
-  // The error with which nodes have refused the collection since the last call of `loaded`, until they send it.
+  // The error with which nodes have refused the collection since the last call of `loaded`, until
+  // they send it.
   refusal;
   // Why no changes arrive, until they do again.
   nodeError;
@@ -159,7 +164,8 @@ class Rows extends Observable {
     return this.has(this.range);
   }
 
-  // Until the leading tab has reported the collection, there may be a stored copy, which needs no node.
+  // Until the leading tab has reported the collection, there may be a stored copy, which needs no
+  // node.
   get #problem() {
     return this.source.failure || ((this.isTold || this.isOver) && this.source.problem);
   }
@@ -293,8 +299,8 @@ class Rows extends Observable {
     return () => this.#followers.delete(onKey);
   }
 
-  // Shows a write, after all others but those that `isLater` selects. Returns a function that ends this, to be called when the
-  // write is durable or refused.
+  // Shows a write, after all others but those that `isLater` selects. Returns a function that ends
+  // this, to be called when the write is durable or refused.
   write(write, isLater) {
     const { key } = write;
     this.#changeOwn(key, (own) =>
@@ -318,7 +324,8 @@ class Rows extends Observable {
     this.#isOutdated = true;
   }
 
-  // Takes a report of the leading tab: changed `pages` and `pending` keys, or with `isWhole` all of them.
+  // Takes a report of the leading tab: changed `pages` and `pending` keys, or with `isWhole` all of
+  // them.
   change({ isWhole, listed, conflict, pages, pending }) {
     if (isWhole) {
       pages = new Map([...this.#pages.map(([start]) => [start]), ...pages]);
@@ -362,7 +369,8 @@ class Rows extends Observable {
   #setPending(key, told) {
     told ? this.#pending.set(key, told) : this.#pending.delete(key);
     const own = this.#own.get(key) ?? [];
-    // A reading names the last writes that it includes. It also includes all earlier writes of this tab.
+    // A reading names the last writes that it includes. It also includes all earlier writes of this
+    // tab.
     const writes = told && new Reading(told).writes;
     const last = own.findLastIndex((write) => writes?.includes(write.id));
     for (let at = last; at >= 0 && !this.#included.has(own[at]); at--) this.#included.add(own[at]);

@@ -1,6 +1,7 @@
 // Opens the replica of a browser.
 //
-// Invariant: the name of the store follows from `name` and the account alone, so opening needs neither a node nor a token.
+// Invariant: the name of the store follows from `name` and the account alone, so opening needs
+// neither a node nor a token.
 
 import { ShoalError } from '../errors.js';
 import { originsOf } from '../http/urls.js';
@@ -37,8 +38,9 @@ export function open(options = {}) {
   if (token && given !== null && !sub)
     throw new ShoalError('config', 'give `account`: { iss, sub }, or null without a user');
 
-  // Each account has its own store, so that the next person who uses this browser does not find the data of the last one.
-  // A client in memory must neither use nor delete what is saved beside a store.
+  // Each account has its own store, so that the next person who uses this browser does not find the
+  // data of the last one. A client in memory must neither use nor delete what is saved beside a
+  // store.
   const name = storage === 'memory' ? 'shoal' : `shoal/${JSON.stringify([options.name, iss, sub])}`;
   const loading = load(wasm);
   // Only the tab that leads needs the module, and reports its failure.

@@ -18,7 +18,8 @@ export class Outbox extends Variable {
     return this.value;
   }
 
-  // Takes the list of the engine (`Engine::rejected`) if it has changed, and the changed records of the inbox (`replica/parking.js`), or all.
+  // Takes the list of the engine (`Engine::rejected`) if it has changed, and the changed records of
+  // the inbox (`replica/parking.js`), or all.
   show(ofEngine, records, isAll) {
     let isNew = ofEngine;
     if (isAll) this.#refused.clear();

@@ -1,5 +1,5 @@
-// Computes the effect of this tab's write on a view. It is shown until the leading tab reports or refuses the
-// write.
+// Computes the effect of this tab's write on a view. It is shown until the leading tab reports or
+// refuses the write.
 
 import { parseWithDigits } from '../values/digits.js';
 import { number, stringify } from '../values/json.js';
@@ -14,7 +14,8 @@ export function preview(view, write) {
   return needsDocument && view.length === 0 ? view : applied(view, path, write);
 }
 
-// Applies a write at a path. The part of a patch also removes the other types on its way, unless it edits what is there.
+// Applies a write at a path. The part of a patch also removes the other types on its way, unless it
+// edits what is there.
 function applied(view, [field, ...path], write) {
   const { what, form, text, isPart } = write;
   const type = field === undefined ? BASED[what] : 'map';
@@ -31,7 +32,8 @@ function applied(view, [field, ...path], write) {
   const isBase = (one) => editedAs(one) === type;
   if (!written.some(isBase)) return CHANGES[what](kept, value, write);
 
-  // In a field, an edit applies to each written value of its type, and a reset removes them (docs/design/fields.md).
+  // In a field, an edit applies to each written value of its type, and a reset removes them
+  // (docs/design/fields.md).
   if (!EDITS[what]) return isBase(written.at(-1)) ? changed(view, 'register') : view;
   const values = written.map((one) => (isBase(one) ? EDITS[what](one, value) : one));
   const texts = values.map(stringify);
@@ -82,7 +84,8 @@ const CHANGES = {
   setClear: (view) => changed(view, 'set'),
 };
 
-// Returns the view with another value for one type; without that type if `value` is `undefined` or an empty set.
+// Returns the view with another value for one type; without that type if `value` is `undefined` or
+// an empty set.
 const changed = (view, type, value) => {
   const rest = view.filter((one) => one.type !== type);
   if (value === undefined || value.size === 0) return rest;

@@ -1,8 +1,8 @@
 // The client that `open` returns: this tab's access to the replica.
 //
-// Shape: `Shoal` has this tab's copy of the data (`mirror.js`), and speaks to the leading tab (`replica/tabs.js`), whose
-// engine decides (`replica/leader.js`). Handles read from the mirror at once, and write through it. Types and their
-// documentation: index.d.ts.
+// Shape: `Shoal` has this tab's copy of the data (`mirror.js`), and speaks to the leading tab
+// (`replica/tabs.js`), whose engine decides (`replica/leader.js`). Handles read from the mirror at
+// once, and write through it. Types and their documentation: index.d.ts.
 
 import { Engine } from '../engine.js';
 import { ShoalError, within } from '../errors.js';
@@ -41,7 +41,8 @@ const OBSTACLES = {
 };
 
 export class Shoal extends Observable {
-  // Set when the store is open. Messages before that are dropped, because a new leading tab gets them all again.
+  // Set when the store is open. Messages before that are dropped, because a new leading tab gets
+  // them all again.
   #tabs;
   #opening;
   #started;
@@ -59,15 +60,19 @@ export class Shoal extends Observable {
   #keyspaces = new Map();
   #requests = new Map();
   #writes = new Map();
-  // Ids of those writes that no leading tab has stored yet, and the number of writes that the leading tab has.
+  // Ids of those writes that no leading tab has stored yet, and the number of writes that the
+  // leading tab has.
   #untaken = new Set();
   #pending = 0;
   #isInboxFull = false;
-  // Number of the writes that were refused after their promise had resolved, and whose caller has not asked for `acked`.
+  // Number of the writes that were refused after their promise had resolved, and whose caller has
+  // not asked for `acked`.
   #unnoticedCount = 0;
-  // Ids of the writes that were open when the leading tab sent its state, until a message may be missed again.
+  // Ids of the writes that were open when the leading tab sent its state, until a message may be
+  // missed again.
   #doubted;
-  // The last id of a write or request. It starts at a random number, so that tabs use different ids.
+  // The last id of a write or request. It starts at a random number, so that tabs use different
+  // ids.
   #numbers = Math.floor(Math.random() * 2 ** 52);
   // Whether the leading tab has sent the collections that this tab asked for.
   #isTold = false;
@@ -86,12 +91,14 @@ export class Shoal extends Observable {
     persisted: false,
     degraded: null,
   };
-  // What is stored beside the replica: `cluster`, the `urls` by which pages have named it, `user` and `groups`.
+  // What is stored beside the replica: `cluster`, the `urls` by which pages have named it, `user`
+  // and `groups`.
   #saved = { cluster: { nodes: [] } };
   #name;
   #own = { written: this.#shared('written'), settled: this.#shared('settled') };
   #options;
-  // The error of all requests while this tab cannot load the store, or a tab leads that would not understand them.
+  // The error of all requests while this tab cannot load the store, or a tab leads that would not
+  // understand them.
   #failure;
   // That error, or else the code of what keeps collections from loading.
   #obstacle;
@@ -102,7 +109,8 @@ export class Shoal extends Observable {
   // Whether this tab has tried to give the leading one a token, since that last had one.
   #hasOffered;
   #closed = new AbortController();
-  // Number of the unsent files that only this tab's memory has. `files/queue.js` counts the stored ones in `localStorage`.
+  // Number of the unsent files that only this tab's memory has. `files/queue.js` counts the stored
+  // ones in `localStorage`.
   volatileFiles = 0;
   // Functions that make the writes that `yjs.js` still collects.
   flushers = new Set();
@@ -191,7 +199,8 @@ export class Shoal extends Observable {
     await this.#tabs.start();
   }
 
-  // Fails if the store belongs to another cluster. This comes before the first write is stored, because any tab may send that.
+  // Fails if the store belongs to another cluster. This comes before the first write is stored,
+  // because any tab may send that.
   async #checkNodes() {
     this.#save();
     const { urls } = this.#options;
@@ -260,8 +269,8 @@ export class Shoal extends Observable {
   // Returns the status: the same object as long as nothing changes.
   getSnapshot = () => this.#status;
 
-  // Asks the browser not to delete the stored data. Best called after a click, because some browsers ask the
-  // person.
+  // Asks the browser not to delete the stored data. Best called after a click, because some
+  // browsers ask the person.
   async persist() {
     const persisted = (await globalThis.navigator?.storage?.persist?.()) ?? false;
     this.#tell({ persisted });
@@ -338,8 +347,8 @@ export class Shoal extends Observable {
         rows.digits.delete(key);
         return fetched;
       },
-      // The context is that of the reading that this tab shows. The leading tab may have newer content, which the write must
-      // not replace.
+      // The context is that of the reading that this tab shows. The leading tab may have newer
+      // content, which the write must not replace.
       write: (change, check) => {
         const { context } = reading(change.key) ?? rows.fetched.get(change.key) ?? {};
         const write = {
@@ -398,7 +407,8 @@ export class Shoal extends Observable {
       this.#save({ user: (await this.#groupRequests.me({ signal })).user });
   }
 
-  // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.
+  // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless
+  // forced.
   async logout({ force = false } = {}) {
     for (const flush of this.flushers) flush();
     await this.#started;
@@ -418,7 +428,8 @@ export class Shoal extends Observable {
     );
   }
 
-  // Returns the number of writes that would be lost: from the leading tab, or from the store if no tab leads.
+  // Returns the number of writes that would be lost: from the leading tab, or from the store if no
+  // tab leads.
   async #waiting() {
     const isLed = (this.#canLead || this.#isTold) && (await this.#tabs.isLed());
     if (isLed) await this.until(() => this.#isTold || this.#failure);
@@ -427,7 +438,8 @@ export class Shoal extends Observable {
     return isLed ? Math.max(posted, this.#pendingCount()) + this.outbox.rejected.length : posted;
   }
 
-  // Closes the client. Fails if that loses writes: a lasting store must have them, or else the nodes.
+  // Closes the client. Fails if that loses writes: a lasting store must have them, or else the
+  // nodes.
   async close({ force } = {}) {
     if (force || this.isOver) return this.#stop();
     for (const flush of this.flushers) flush();
@@ -479,7 +491,8 @@ export class Shoal extends Observable {
     return this.close();
   }
 
-  // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
+  // Returns a function that asks a node for one page of a query, in a collection or in all of a
+  // keyspace.
   #ask = (keyspace, collection, level) => async (query, signal) => {
     const offline = new ShoalError(
       'not_available_offline',
@@ -540,7 +553,8 @@ export class Shoal extends Observable {
   #showOutbox([rejected, records, isFull], isAll) {
     this.#isInboxFull = isFull;
     this.outbox.show(rejected, records, isAll);
-    // A page can write before it hears of older parked writes. They must show in the order of the inbox.
+    // A page can write before it hears of older parked writes. They must show in the order of the
+    // inbox.
     const isLater = ({ id }) => this.#untaken.has(id) && !this.#writes.get(id)?.isListed;
     for (const [, record] of records) {
       const { write, failure } = record || {};
@@ -676,7 +690,8 @@ export class Shoal extends Observable {
       });
   }
 
-  // Tells a new leading tab of the requests in flight, and of what the last one may not have stored.
+  // Tells a new leading tab of the requests in flight, and of what the last one may not have
+  // stored.
   #repeatRequests() {
     this.#isTold = true;
     this.changed();
@@ -718,7 +733,8 @@ export class Shoal extends Observable {
     this.#know(keyspaces);
     const inFlight = this.#requests.get(requestId);
     if (!inFlight) return;
-    // Without a connection, a request waits for the next one, until it is certain that no node can be reached.
+    // Without a connection, a request waits for the next one, until it is certain that no node can
+    // be reached.
     const isInVain = () => this.#status.state === 'offline';
     if (code === 'offline' && !isInVain()) {
       const isSure = this.until(() => this.#status.state === 'online' || isInVain());
@@ -770,9 +786,9 @@ function degraded(store) {
   return `nothing is kept when the page closes: ${why}`;
 }
 
-// The result of a write. The caller gets the promise `durable`, with `acked` as its property. If a write fails and
-// the caller uses neither, that is an unhandled rejection, because the failure shows nowhere else. A write can also
-// fail after it was durable, if no tab has responded in time.
+// The result of a write. The caller gets the promise `durable`, with `acked` as its property. If a
+// write fails and the caller uses neither, that is an unhandled rejection, because the failure
+// shows nowhere else. A write can also fail after it was durable, if no tab has responded in time.
 class Write {
   #durable = settled();
   #acked = settled();

@@ -1,6 +1,8 @@
-// Keeps puts in `localStorage` while a page may end, because IndexedDB does not finish its transactions then.
+// Keeps puts in `localStorage` while a page may end, because IndexedDB does not finish its
+// transactions then.
 //
-// Invariant: the next page repeats a put even if it was stored. So this is only for keys that never get another value.
+// Invariant: the next page repeats a put even if it was stored. So this is only for keys that never
+// get another value.
 
 import { recall, remember } from '../replica/store.js';
 import { binary } from '../values/json.js';

@@ -1,8 +1,8 @@
 // Evaluates queries on the rows of this tab, in slices that let the page respond.
 //
-// Shape: a live query keeps its first matches in order (top-k), with some to spare. A change costs a binary search.
-// The collection is scanned again only when the spare matches are used up. `shape(key, reading)` returns an element
-// of the result, or nothing to leave the row out.
+// Shape: a live query keeps its first matches in order (top-k), with some to spare. A change costs
+// a binary search. The collection is scanned again only when the spare matches are used up.
+// `shape(key, reading)` returns an element of the result, or nothing to leave the row out.
 // Invariant: after a scan, `#top` has all matches before `#bound`.
 
 import { Derived, Observable, nextTask } from '../observable.js';
@@ -12,11 +12,13 @@ import { PAGE_ROWS } from './query.js';
 import { Totals, operandsOfRow } from './totals.js';
 
 const SLICE_MS = 8;
-// Collections up to this size are scanned in one task, so that they always have their result at once.
+// Collections up to this size are scanned in one task, so that they always have their result at
+// once.
 const AT_ONCE_ROWS = 1000;
 const BULK_ROWS = 200;
 const SPARE_ROWS = 100;
-// Up to this limit, rows are decoded only when they are shown. With a higher one, the scan decodes them.
+// Up to this limit, rows are decoded only when they are shown. With a higher one, the scan decodes
+// them.
 const LAZY_ROWS_MAX = 500;
 
 // Runs the steps of a scan of `rows`.
@@ -41,7 +43,8 @@ export async function totalsOf(name, rows, query) {
   await inSlices(
     rows,
     rows.scan(query, (key, glance) => {
-      // Which of several types a row shows depends on all its fields, so a glance serves only a count.
+      // Which of several types a row shows depends on all its fields, so a glance serves only a
+      // count.
       const reading =
         query.match(name, key, glance) && (query.aggregates[0] ? rows.peek(key) : glance);
       if (reading?.view.length)
@@ -51,7 +54,8 @@ export async function totalsOf(name, rows, query) {
   return totals;
 }
 
-// Follows the aggregates of a query. A change decodes one row, and adds up the operands of all matches again.
+// Follows the aggregates of a query. A change decodes one row, and adds up the operands of all
+// matches again.
 export function liveTotals(name, rows, query) {
   query.limit = Infinity;
   const live = new Live(name, rows, query, (_, reading) => operandsOfRow(query, reading));

@@ -1,6 +1,7 @@
 // Checks a query, and evaluates it on the rows of this tab.
 //
-// Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json` tests both.
+// Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json`
+// tests both.
 // Source: `protocol/src/query.rs`, docs/guides/documents.md.
 
 import { ShoalError } from '../errors.js';
@@ -66,7 +67,8 @@ const RANGES = {
 };
 
 export class Query {
-  // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of `ne` and `exists`.
+  // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of
+  // `ne` and `exists`.
   #fields;
   // The same for each branch of `or`, and the number of values of each condition in them.
   #branches = [];
@@ -74,10 +76,12 @@ export class Query {
   #order;
   #keys;
   #after;
-  // A dot if the first page descended. Rows then stand at their greatest term, also on the way back.
+  // A dot if the first page descended. Rows then stand at their greatest term, also on the way
+  // back.
   #mark;
 
-  // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its `collection`.
+  // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its
+  // `collection`.
   constructor(query = {}, collection) {
     check(
       isObject(query),
@@ -152,7 +156,8 @@ export class Query {
       return { position, key };
   }
 
-  // Returns whether a row meets all conditions on `fields`. The order field among them completes `position`.
+  // Returns whether a row meets all conditions on `fields`. The order field among them completes
+  // `position`.
   #holds(fields, key, view, position) {
     for (const field of fields.values()) {
       const { path, comparisons, ne, exists } = field;

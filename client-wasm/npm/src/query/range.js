@@ -1,6 +1,7 @@
 // Ranges of keys.
 //
-// Shape: [from, to], where `to` is excluded. Both are binary strings (`utf8`), so they compare as keys do on nodes.
+// Shape: [from, to], where `to` is excluded. Both are binary strings (`utf8`), so they compare as
+// keys do on nodes.
 
 import { ShoalError } from '../errors.js';
 import { isObject, isText, utf8 } from '../values/json.js';

@@ -1,7 +1,8 @@
 // Computes `count`, `sum`, `min` and `max`, of rows of this tab or of the pages of nodes.
 //
-// Shape: a row or a page has a list of *operands* for each aggregate. That of a sum is a `bigint` in units of 10^-400, and that of
-// `min` or `max` is a term with its value. One beyond the limits of nodes is `undefined`.
+// Shape: a row or a page has a list of *operands* for each aggregate. That of a sum is a `bigint`
+// in units of 10^-400, and that of `min` or `max` is a term with its value. One beyond the limits
+// of nodes is `undefined`.
 // Source: `protocol/src/query/aggregate.rs`.
 // Invariant: a sum is rounded once, at the end.
 

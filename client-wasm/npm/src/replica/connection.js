@@ -1,7 +1,8 @@
 // Keeps the leading tab connected, with a valid token, to a node that serves it.
 //
-// Shape: one link at a time. It is replaced when it ends, when its node is silent or keeps failing requests, and when
-// there is a better token. Times are those of the monotonic clock, or of the cluster.
+// Shape: one link at a time. It is replaced when it ends, when its node is silent or keeps failing
+// requests, and when there is a better token. Times are those of the monotonic clock, or of the
+// cluster.
 
 import { addresses, discover } from './link.js';
 import { CHECK_EVERY_MS, Regions } from './regions.js';
@@ -10,9 +11,11 @@ import { claims, grantsOf } from './token.js';
 const PING_AFTER_MS = 3000;
 const PAUSE_MS = [100, 5000];
 const RENEWAL_MIN_MS = 1000;
-// How long a node may fail requests before it is left: at first, and after other nodes have not done better.
+// How long a node may fail requests before it is left: at first, and after other nodes have not
+// done better.
 const PATIENCE_MS = [1000, 60_000];
-// Time without a failed request after which the earlier ones are forgotten. Longer than a watch waits.
+// Time without a failed request after which the earlier ones are forgotten. Longer than a watch
+// waits.
 const CALM_MS = 30_000;
 // Longest time of a timer in browsers.
 export const TIMER_MAX_MS = 2 ** 31 - 1;
@@ -35,8 +38,8 @@ export class Connection {
   #pinger;
   #regions;
   #homeChecker;
-  // Times: when the node last sent something, when data last left this page, and when the node was asked whether it
-  // is alive.
+  // Times: when the node last sent something, when data last left this page, and when the node was
+  // asked whether it is alive.
   #life = {};
   #trouble = { last: -Infinity };
   #presented;
@@ -69,7 +72,8 @@ export class Connection {
     this.#drop();
   }
 
-  // Connects with this token now. Calls `done` when a node has accepted it, or with an error's code and message.
+  // Connects with this token now. Calls `done` when a node has accepted it, or with an error's code
+  // and message.
   present(token, done) {
     if (done) this.#waiting.push(done);
     // It may come from another tab, and be better than any that this tab can fetch.
@@ -83,7 +87,8 @@ export class Connection {
     this.#newest = null;
   }
 
-  // Handles a forbidden request: connects again if a new token has other grants, and otherwise calls `confirm`.
+  // Handles a forbidden request: connects again if a new token has other grants, and otherwise
+  // calls `confirm`.
   async checkToken(confirm) {
     const attempt = this.#attempt;
     const token = await (this.#newest ??= this.#options.token()).catch(() => this.#presented);
@@ -110,7 +115,8 @@ export class Connection {
     for (const done of this.#waiting.splice(0)) done();
   }
 
-  // Notes that the node has failed a request that another node may serve. `regions` are those that the error names.
+  // Notes that the node has failed a request that another node may serve. `regions` are those that
+  // the error names.
   troubled(code, regions) {
     if (code === 'wrong_region' && this.#regions.refused(regions)) return this.#leaveSoon();
     const now = performance.now();
@@ -119,7 +125,8 @@ export class Connection {
     const { since, patience } = Object.assign(this.#trouble, { last: now });
     if (now - since < patience || this.#cluster.nodes.length < 2) return;
     this.#trouble = { last: now, since: now, patience: Math.min(4 * patience, PATIENCE_MS[1]) };
-    // Another node of the region has not done better. Moving does not help if the error names another region as missing.
+    // Another node of the region has not done better. Moving does not help if the error names
+    // another region as missing.
     const [missing = this.#regions.current] = regions;
     if (patience > PATIENCE_MS[0] && missing === this.#regions.current) this.#regions.leave();
     this.#leaveSoon();
@@ -131,7 +138,8 @@ export class Connection {
     queueMicrotask(() => this.isLeaving && this.leave());
   }
 
-  // Ends the link or the attempt to open it, and tries again after a pause; at another node if there is one.
+  // Ends the link or the attempt to open it, and tries again after a pause; at another node if
+  // there is one.
   leave(code, message) {
     const problem = message ?? 'the node does not respond';
     const failed = { state: 'offline', problem, ...(AUTH[code] && { auth: AUTH[code] }) };
@@ -186,8 +194,9 @@ export class Connection {
     }
   }
 
-  // Connects to a node. Asks for the cluster's description each time, because certificates and addresses change,
-  // and asks all nodes that were known. A page that has just opened accepts another cluster at the addresses that it names.
+  // Connects to a node. Asks for the cluster's description each time, because certificates and
+  // addresses change, and asks all nodes that were known. A page that has just opened accepts
+  // another cluster at the addresses that it names.
   async #dial() {
     const { urls, onCluster } = this.#options;
     const began = performance.now();
@@ -210,9 +219,9 @@ export class Connection {
     this.#life = { heard: now, moved: now, pinged: 0, waiting: 0 };
   }
 
-  // Asks a silent node whether it is alive, and leaves it if it does not respond. A large value may take minutes to
-  // leave the page, and the ping waits until then. Then the node gets as much time again, because networks
-  // buffer data, too.
+  // Asks a silent node whether it is alive, and leaves it if it does not respond. A large value may
+  // take minutes to leave the page, and the ping waits until then. Then the node gets as much time
+  // again, because networks buffer data, too.
   #look() {
     if (!this.link) return;
     const life = this.#life;

@@ -1,9 +1,9 @@
-// The work of the leading tab: it runs the replica, owns the store and the connection, and reports changes to all
-// tabs.
+// The work of the leading tab: it runs the replica, owns the store and the connection, and reports
+// changes to all tabs.
 //
-// Shape: every event becomes one call of the engine (`client-wasm/src/web.rs`). The call returns actions, which are
-// performed here in order. All tabs speak to the leader in messages, also the leading one. After each call, the
-// leader reports all changes at once.
+// Shape: every event becomes one call of the engine (`client-wasm/src/web.rs`). The call returns
+// actions, which are performed here in order. All tabs speak to the leader in messages, also the
+// leading one. After each call, the leader reports all changes at once.
 
 import { nextTask } from '../observable.js';
 import { Connection } from './connection.js';
@@ -12,7 +12,8 @@ import { Parking } from './parking.js';
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
 const INBOX_PAUSE_MS = 1000;
-// A report of the rejected writes takes time for each of them. Above this number, the next one waits, by this much for each.
+// A report of the rejected writes takes time for each of them. Above this number, the next one
+// waits, by this much for each.
 const REJECTED_AT_ONCE = 100;
 const REJECTED_PAUSE_MS = 0.1;
 // Bytes of pages in one message to another tab. Copying them takes a few milliseconds.
@@ -29,7 +30,8 @@ export class Leader {
   #connection;
   #isStopped = false;
   #timer;
-  // By collection: its keyspace, its name, and `live`, `behind`, or the code and message of an error.
+  // By collection: its keyspace, its name, and `live`, `behind`, or the code and message of an
+  // error.
   #subscriptions = new Map();
   // By collection: the range that the open tabs keep together.
   #ranges = new Map();
@@ -45,8 +47,8 @@ export class Leader {
   // The last problem of each kind, as long as it lasts.
   #problems = {};
   #inbox = { last: 0, taken: [], isReading: false };
-  // Writes of this tab that came before the inbox was taken over. The writes in the inbox are older, so these wait.
-  // `null` after that.
+  // Writes of this tab that came before the inbox was taken over. The writes in the inbox are
+  // older, so these wait. `null` after that.
   #early = [];
   // The latest outcomes by write, for tabs that have missed them.
   #outcomes = new Map();
@@ -54,7 +56,8 @@ export class Leader {
   #failedCount = 0;
   #outboxPause;
   #parking;
-  // Ids of the writes of this tab that are on their way through the inbox. Later ones must not pass them.
+  // Ids of the writes of this tab that are on their way through the inbox. Later ones must not pass
+  // them.
   #detoured = new Set();
   // The key and the write of the inbox that the engine takes now.
   #taking;
@@ -70,8 +73,8 @@ export class Leader {
     problem: null,
   };
 
-  // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)`, `hull(collection, range)` and `resign()`.
-  // `options`: urls, transport, token.
+  // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)`,
+  // `hull(collection, range)` and `resign()`. `options`: urls, transport, token.
   constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
     this.#store = store;
@@ -87,7 +90,8 @@ export class Leader {
     this.#connection = new Connection(cluster, options, {
       opened: (token) => this.#perform(engine.opened(token)),
       received: (bytes) => {
-        // Before the engine sees an acknowledgement, because the tab can close at any time after that.
+        // Before the engine sees an acknowledgement, because the tab can close at any time after
+        // that.
         if (this.status.state === 'online' && this.status.region && engine.pending() > 0)
           options.onWrite?.(this.status.region);
         this.#perform(engine.received(bytes));
@@ -104,8 +108,9 @@ export class Leader {
     this.#connection.start();
   }
 
-  // Stops leading, and hands back the writes of this tab that are not stored: the promise of those whose commit
-  // fails, and the later ones. `mayDrain`: the caller keeps the lock until that promise resolves.
+  // Stops leading, and hands back the writes of this tab that are not stored: the promise of those
+  // whose commit fails, and the later ones. `mayDrain`: the caller keeps the lock until that
+  // promise resolves.
   stop(mayDrain) {
     this.#isStopped = true;
     clearTimeout(this.#timer);
@@ -271,7 +276,8 @@ export class Leader {
     for (const [key, record] of posted ?? []) {
       if (this.#isStopped) return;
       this.#inbox.last = key;
-      // A retry gives its id to the refused record. If both are here, an earlier leading tab has performed it.
+      // A retry gives its id to the refused record. If both are here, an earlier leading tab has
+      // performed it.
       ids.has(record.write.id) ? this.#parking.set(key) : this.#take(key, record);
       ids.add(record.write.id);
     }
@@ -350,7 +356,8 @@ export class Leader {
     });
   }
 
-  // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of all.
+  // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of
+  // all.
   #describe({ place, isWhole, pages, keys }) {
     const [listed, conflict, allPages = [], allKeys = []] =
       this.#engine.collection(place, isWhole) ?? [];
@@ -370,8 +377,9 @@ export class Leader {
     };
   }
 
-  // Sends the current state to a tab that asks for some collections, and the outcomes of its open `writes`.
-  // Another tab gets copies of the pages. Most go ahead in slices, and the state refers to them by number.
+  // Sends the current state to a tab that asks for some collections, and the outcomes of its open
+  // `writes`. Another tab gets copies of the pages. Most go ahead in slices, and the state refers
+  // to them by number.
   async #welcome({ tab, collections, writes = [] }) {
     const describe = () => collections.map((place) => this.#describe({ place, isWhole: true }));
     const numbers = new Map();
@@ -425,7 +433,8 @@ export class Leader {
     );
   }
 
-  // Returns the rejected and the parked writes: all for one tab that joins, or what has changed for all tabs.
+  // Returns the rejected and the parked writes: all for one tab that joins, or what has changed for
+  // all tabs.
   #outbox(isForOne) {
     const { records, changes, pending, isFull } = this.#parking;
     if (isForOne) return [this.#engine.rejected(), [...records], isFull];
@@ -530,7 +539,8 @@ export class Leader {
     this.#changeOf(keyspace, name).pages.set(nameOf(start), bytes);
   }
 
-  // A collection without a listed range has begun again. The tabs already have the pages of any other.
+  // A collection without a listed range has begun again. The tabs already have the pages of any
+  // other.
   collection(...place) {
     this.#changeOf(...place).isWhole ||= !this.#engine.collection(place, false)[0];
   }

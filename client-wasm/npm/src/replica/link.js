@@ -1,8 +1,8 @@
 // The connection to a node: finds the nodes of a cluster, connects to one, and carries bytes.
 //
-// Shape: `/shoal.json` names the nodes. Two are dialled at once, and the faster one stays. WebTransport is tried
-// first if the browser has it, then a WebSocket. The owner of a link gets `onreceived` for each piece of data, and
-// `onclosed` once. Source: docs/formats/web.md
+// Shape: `/shoal.json` names the nodes. Two are dialled at once, and the faster one stays.
+// WebTransport is tried first if the browser has it, then a WebSocket. The owner of a link gets
+// `onreceived` for each piece of data, and `onclosed` once. Source: docs/formats/web.md
 
 import { ShoalError, within } from '../errors.js';
 import { unhex } from '../values/views.js';
@@ -14,8 +14,9 @@ const SILENT = 'the node does not respond';
 // Largest message that a node accepts.
 const PIECE_BYTES_MAX = 65_536;
 
-// Returns the cluster's description of itself, from the first of these nodes that responds. `wanted` is the
-// cluster's id: responses of other clusters are refused, and `onOther` is called if there are no others.
+// Returns the cluster's description of itself, from the first of these nodes that responds.
+// `wanted` is the cluster's id: responses of other clusters are refused, and `onOther` is called if
+// there are no others.
 export async function discover(urls, wanted, onOther) {
   const describe = async (url) => {
     const response = await fetch(new URL('/shoal.json', url), {
@@ -40,8 +41,8 @@ export async function discover(urls, wanted, onOther) {
   }
 }
 
-// Returns true if `urls` lead to the cluster that was at `known`, and false if no node responds. Otherwise fails with
-// `config`. `id` is that cluster's, if it was ever reached.
+// Returns true if `urls` lead to the cluster that was at `known`, and false if no node responds.
+// Otherwise fails with `config`. `id` is that cluster's, if it was ever reached.
 export async function isSameCluster(urls, known, id) {
   const idAt = (urls) =>
     discover(urls).then(
@@ -64,8 +65,8 @@ export async function isSameCluster(urls, known, id) {
 export const addresses = (cluster) =>
   cluster.nodes.flatMap(({ websocket }) => websocket.map((url) => url.replace(/^ws/, 'http')));
 
-// Opens a link to one of the cluster's nodes; to `avoided` only if no other can be reached. `by` has the transport
-// and the class for WebSockets.
+// Opens a link to one of the cluster's nodes; to `avoided` only if no other can be reached. `by`
+// has the transport and the class for WebSockets.
 export async function dial(cluster, by, avoided) {
   // Equal nodes are tried in random order, so that pages spread over them.
   const rank = (node) => (node.alive ? 0 : 1) + Math.random();
@@ -73,7 +74,8 @@ export async function dial(cluster, by, avoided) {
     .map((node) => [rank(node), node])
     .sort(([a], [b]) => a - b)
     .map(([, node]) => node);
-  // The avoided node comes after those that are said to be down, because it says so of all others if it is cut off.
+  // The avoided node comes after those that are said to be down, because it says so of all others
+  // if it is cut off.
   const others = nodes.filter(({ name }) => name !== avoided);
   const last = nodes.filter(({ name }) => name === avoided);
   let problem = new ShoalError('offline', 'the cluster names no node');
@@ -181,8 +183,8 @@ function overWebSocket(node, WebSocket, signal) {
   });
 }
 
-// A connection. Data that is sent in one iteration of the event loop leaves together. `waiting()` returns the number of
-// bytes that have not left the page.
+// A connection. Data that is sent in one iteration of the event loop leaves together. `waiting()`
+// returns the number of bytes that have not left the page.
 export class Link {
   onreceived = () => {};
   onclosed = () => {};

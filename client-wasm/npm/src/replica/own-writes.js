@@ -1,7 +1,8 @@
 // Lets the reads of all tabs show this browser's writes after a move to another region.
 //
-// Shape: the leading tab notes when each region last took writes. The other regions are then read at the level `each`, until that
-// time is *settled* for a keyspace. A cluster with one region leaves this empty. Source: docs/design/regions.md#clients.
+// Shape: the leading tab notes when each region last took writes. The other regions are then read
+// at the level `each`, until that time is *settled* for a keyspace. A cluster with one region
+// leaves this empty. Source: docs/design/regions.md#clients.
 
 import { ShoalError } from '../errors.js';
 
@@ -17,8 +18,9 @@ export const staleError = () =>
     'this region may lack some writes of this client; repeat the call to read without them',
   );
 
-// Resolves to the result of `read`, which has the level `each`, if `region` may lack writes, and else to nothing. If that read is impossible, it fails with
-// `stale` once. `written` and `settled` return a record that all tabs share, after adding their argument to it.
+// Resolves to the result of `read`, which has the level `each`, if `region` may lack writes, and
+// else to nothing. If that read is impossible, it fails with `stale` once. `written` and `settled`
+// return a record that all tabs share, after adding their argument to it.
 export async function readAgain({ written, settled }, keyspace, region, read) {
   const doubted = Object.entries(written()).filter(
     ([other, at]) => other !== region && settled()[[keyspace, other]] !== at,
@@ -38,8 +40,8 @@ export async function readAgain({ written, settled }, keyspace, region, read) {
   }
 }
 
-// Returns the counterpart of `OwnWrites` (`server/own-writes.js`) for the HTTP requests of a page. These share the record with the replica
-// and the other tabs. It has no keys.
+// Returns the counterpart of `OwnWrites` (`server/own-writes.js`) for the HTTP requests of a page.
+// These share the record with the replica and the other tabs. It has no keys.
 export function pageWrites({ own, onWrite }) {
   const nothing = () => {};
   const note = (at, { acks }, region) => acks && region && onWrite(region);

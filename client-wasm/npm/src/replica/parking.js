@@ -1,11 +1,13 @@
-// What the engine of the leading tab cannot take yet: writes and holds for a keyspace that no node has described, and
-// collections that nodes forbid.
+// What the engine of the leading tab cannot take yet: writes and holds for a keyspace that no node
+// has described, and collections that nodes forbid.
 //
-// Shape: such a write is *parked*: it stays in the inbox, and every tab shows it. If it is refused later, its record gets the
-// `failure`, and it is listed among the rejected writes. Look-ups and forbidden collections are repeated after growing pauses.
-// A put with `replaces` is *deferred*: it is also parked while there is no connection. It contains the put to the key `replaces`,
-// which is dropped if it is still parked.
-// Invariant: the writes to one keyspace reach the engine in the order of the inbox, but those to other keys pass a deferred one.
+// Shape: such a write is *parked*: it stays in the inbox, and every tab shows it. If it is refused
+// later, its record gets the `failure`, and it is listed among the rejected writes. Look-ups and
+// forbidden collections are repeated after growing pauses. A put with `replaces` is *deferred*: it
+// is also parked while there is no connection. It contains the put to the key `replaces`, which is
+// dropped if it is still parked.
+// Invariant: the writes to one keyspace reach the engine in the order of the inbox, but those to
+// other keys pass a deferred one.
 
 import { ShoalError } from '../errors.js';
 
@@ -33,7 +35,8 @@ export class Parking {
   // Keys in the inbox, by `nameOf` their records.
   #keys = new Map();
 
-  // `owner` has `post(record, key)`, `lookUp(id, name)`, `hold(keyspace, name)`, `take(key, write)`, `resolved` and `subscription`.
+  // `owner` has `post(record, key)`, `lookUp(id, name)`, `hold(keyspace, name)`,
+  // `take(key, write)`, `resolved` and `subscription`.
   constructor(keyspaces, owner) {
     this.#known = new Set(keyspaces.map(({ name }) => name));
     this.#owner = owner;
@@ -53,7 +56,8 @@ export class Parking {
     return true;
   }
 
-  // Changes a record, or without one removes it. `isStored`: the inbox has it already, or loses it with the next commit.
+  // Changes a record, or without one removes it. `isStored`: the inbox has it already, or loses it
+  // with the next commit.
   set(key, record, isStored) {
     this.#count(key, -1);
     record ? this.records.set(key, record) : this.records.delete(key);

@@ -1,7 +1,9 @@
-// Chooses the region of the leading tab's connection. A cluster that names none has the one region `undefined`.
+// Chooses the region of the leading tab's connection. A cluster that names none has the one region
+// `undefined`.
 //
-// Shape: the *home* is the named region, or the one that responds first. The connection stays in its region as long as that
-// serves it, and returns home after a healthy minute. Source: docs/design/regions.md#clients
+// Shape: the *home* is the named region, or the one that responds first. The connection stays in
+// its region as long as that serves it, and returns home after a healthy minute. Source:
+// docs/design/regions.md#clients
 
 import { ShoalError } from '../errors.js';
 import { Call } from '../http/call.js';
@@ -29,13 +31,15 @@ export function levelNumber(level) {
   return LEVELS.indexOf(level);
 }
 
-// Returns a function that resolves to the URLs for HTTP requests with a keyspace's data. Those in the region of the connection
-// come first, because it has this browser's writes. `saved` has the latest `cluster`.
+// Returns a function that resolves to the URLs for HTTP requests with a keyspace's data. Those in
+// the region of the connection come first, because it has this browser's writes. `saved` has the
+// latest `cluster`.
 export function router(http, saved, failover) {
   const known = new Map();
   const lookUp = async (keyspace, signal) => {
     const transport = fastTransportOf(http);
-    // Not `transport.begin`, which refuses while the replica is offline. A lock is renewed even then.
+    // Not `transport.begin`, which refuses while the replica is offline. A lock is renewed even
+    // then.
     const call = new Call(transport.timeoutMs, signal);
     const settings = await transport.request(
       { method: 'GET', path: pathOf('keyspaces', keyspace) },

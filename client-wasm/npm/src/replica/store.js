@@ -1,12 +1,14 @@
-// The store of a browser's replica: IndexedDB, or memory if the tabs of a page cannot share a database.
+// The store of a browser's replica: IndexedDB, or memory if the tabs of a page cannot share a
+// database.
 //
-// Shape: the replica's three tables, and the *inbox* with the writes of tabs that do not lead. The leading tab
-// takes them over. One transaction adds a write to the outbox and removes it from the inbox, so a crash neither
-// loses nor doubles it. The *witness* is stored outside of the database. It shows whether the database is an older
-// copy (docs/decisions/0024).
-// Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit adds the fence of
-// its own term and deletes it again, so it fails if the fence exists.
-// Invariant: no write waits for a callback, because a tab that stands still would then block all others.
+// Shape: the replica's three tables, and the *inbox* with the writes of tabs that do not lead. The
+// leading tab takes them over. One transaction adds a write to the outbox and removes it from the
+// inbox, so a crash neither loses nor doubles it. The *witness* is stored outside of the database.
+// It shows whether the database is an older copy (docs/decisions/0024).
+// Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit
+// adds the fence of its own term and deletes it again, so it fails if the fence exists.
+// Invariant: no write waits for a callback, because a tab that stands still would then block all
+// others.
 
 import { ShoalError, within } from '../errors.js';
 
@@ -21,8 +23,8 @@ const fence = (term) => -1 - term;
 // Only where the replica is stored, too. In Node.js, access to `localStorage` may print a warning.
 const local = () => globalThis.indexedDB && globalThis.localStorage;
 
-// Pages that are not secure have neither locks nor channels. There, two tabs with a common store would continue the
-// same session and lose each other's writes.
+// Pages that are not secure have neither locks nor channels. There, two tabs with a common store
+// would continue the same session and lose each other's writes.
 const canShare = () =>
   globalThis.indexedDB && globalThis.navigator?.locks && globalThis.BroadcastChannel;
 
@@ -41,8 +43,8 @@ export async function openStore(name) {
   }
 }
 
-// Stores a small text outside of the database; without `text`, deletes it. Returns whether that worked: some
-// browsers are full, or do not allow it.
+// Stores a small text outside of the database; without `text`, deletes it. Returns whether that
+// worked: some browsers are full, or do not allow it.
 export function remember(name, text) {
   try {
     text ? local().setItem(name, text) : local().removeItem(name);
@@ -95,8 +97,8 @@ class BrowserStore {
     );
   }
 
-  // Writes records, and removes the writes in `taken` from the inbox, in one transaction. Fails with `deposed` if the
-  // term was ended.
+  // Writes records, and removes the writes in `taken` from the inbox, in one transaction. Fails
+  // with `deposed` if the term was ended.
   commit(term, records, taken) {
     return this.#transact([...TABLES, INBOX], 'readwrite', (table) => {
       table(INBOX).add(0, fence(term));
@@ -121,7 +123,8 @@ class BrowserStore {
     return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).put(0, fence(term))]);
   }
 
-  // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it; that fails if `term` was ended.
+  // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it; that
+  // fails if `term` was ended.
   post(record, key, term) {
     return this.#transact([INBOX], 'readwrite', (table) => {
       if (key) (table(INBOX).add(0, fence(term)), table(INBOX).delete(fence(term)));
@@ -144,7 +147,8 @@ class BrowserStore {
     return kept ? Uint8Array.from(atob(kept), (character) => character.charCodeAt(0)) : undefined;
   }
 
-  // Stores the witness and returns whether that worked. If not, deletes the old one, which would be wrong now.
+  // Stores the witness and returns whether that worked. If not, deletes the old one, which would be
+  // wrong now.
   keep(witness) {
     return remember(this.name, btoa(String.fromCharCode(...witness))) || void remember(this.name);
   }
@@ -170,7 +174,8 @@ class BrowserStore {
     }
   }
 
-  // Runs one transaction, and returns the results of the requests that `request` returns. Fails with `storage`.
+  // Runs one transaction, and returns the results of the requests that `request` returns. Fails
+  // with `storage`.
   #transact(tables, mode, request) {
     return new Promise((resolve, reject) => {
       const transaction = this.database.transaction(tables, mode, { durability: 'strict' });

@@ -1,18 +1,19 @@
-// Several tabs, one replica: the tab that holds a lock *leads*, and the others speak to it over a channel.
+// Several tabs, one replica: the tab that holds a lock *leads*, and the others speak to it over a
+// channel.
 //
-// Shape: `Tabs` gives its owner one way to speak to the leading tab, which may be this one. A write of another tab
-// is durable in the inbox before the leading tab hears of it. So it counts once, whichever tab leads then. A tab
-// that the browser freezes releases the lock.
-// A tab that stands still cannot release it. So each *term* has a lock of its own, and the other tabs end the term of
-// a leading tab that does not respond. Messages carry their sender's term.
+// Shape: `Tabs` gives its owner one way to speak to the leading tab, which may be this one. A write
+// of another tab is durable in the inbox before the leading tab hears of it. So it counts once,
+// whichever tab leads then. A tab that the browser freezes releases the lock.
+// A tab that stands still cannot release it. So each *term* has a lock of its own, and the other
+// tabs end the term of a leading tab that does not respond. Messages carry their sender's term.
 // Invariant: the store refuses the commits of an ended term. Source: docs/decisions/0025, 0063.
 
 import { hull } from '../query/range.js';
 
 const RESPONSE_TIMEOUT_MS = 300;
 const PING_MS = 1000;
-// Pings without a response after which a term is ended. The number doubles with each term, up to the second one,
-// because a tab that loads a large store does not respond either.
+// Pings without a response after which a term is ended. The number doubles with each term, up to
+// the second one, because a tab that loads a large store does not respond either.
 const PINGS = [5, 80];
 // By how much that number falls again in each `PING_MS`.
 const PINGS_DECAY = 0.05;
@@ -33,9 +34,11 @@ export class Tabs {
   #canLead = true;
   #pinger;
   #pings = { unanswered: 0, max: PINGS[0] };
-  // While this is set, the writes that this tab's last leader has handed back are not in the inbox yet.
+  // While this is set, the writes that this tab's last leader has handed back are not in the inbox
+  // yet.
   #handover = null;
-  // The last write to the inbox, and the number of writes that could not be stored while this tab closed.
+  // The last write to the inbox, and the number of writes that could not be stored while this tab
+  // closed.
   #posting;
   #lostCount = 0;
   // The number of this tab's next message, and by tab that of the next one from there.
@@ -127,8 +130,8 @@ export class Tabs {
     this.#hear({ type: 'resolved', id, outcome: 'failed', code: 'storage', message });
   }
 
-  // Notes which range of a collection this tab keeps, if any, in the name of a lock that tabs can share. The browser releases
-  // the locks of a tab that closes or crashes.
+  // Notes which range of a collection this tab keeps, if any, in the name of a lock that tabs can
+  // share. The browser releases the locks of a tab that closes or crashes.
   async hold(collection, range) {
     if (!this.#channel) return;
     const name = this.#lockOf(collection);
@@ -147,7 +150,8 @@ export class Tabs {
     await freeLast?.();
   }
 
-  // Returns the hull of `range` and of the ranges that open tabs keep. Only the leading tab asks, so results cannot pass each other.
+  // Returns the hull of `range` and of the ranges that open tabs keep. Only the leading tab asks,
+  // so results cannot pass each other.
   #hull = async (collection, range) => {
     const prefix = this.#lockOf(collection);
     for (const { name } of this.#channel ? (await globalThis.navigator.locks.query()).held : []) {
@@ -156,8 +160,8 @@ export class Tabs {
     return range;
   };
 
-  // Closes all tabs, then calls `last` while no tab can lead. Otherwise a tab could open the store again while it
-  // is deleted.
+  // Closes all tabs, then calls `last` while no tab can lead. Otherwise a tab could open the store
+  // again while it is deleted.
   async dismiss(last) {
     this.#post({ type: 'dismissed' });
     this.close();
@@ -204,7 +208,8 @@ export class Tabs {
   async #take(signal) {
     const number = this.#term;
     const tell = (message) => {
-      // Posting copies the pages, even if no tab listens. A tab that needs changes has asked for the state before.
+      // Posting copies the pages, even if no tab listens. A tab that needs changes has asked for
+      // the state before.
       const isForOthers =
         message.type === 'changes' ? this.#expected.size > 0 : message.tab !== this.tab;
       if (isForOthers) this.#post({ ...message, term: number });
@@ -230,7 +235,8 @@ export class Tabs {
     this.#hear({ type: 'led' });
   }
 
-  // Releases the lock, and moves the writes of this tab that its leader has not stored to the inbox.
+  // Releases the lock, and moves the writes of this tab that its leader has not stored to the
+  // inbox.
   #letGo(why) {
     const leader = this.#leader;
     this.#leader = null;
@@ -240,8 +246,8 @@ export class Tabs {
     if (!leader) return;
 
     const [running, later] = leader.stop(why === 'closed');
-    // A frozen or closed tab may never see the end of the running commit, so the later writes go ahead. Those of
-    // the commit cannot follow them, because they would replace newer values.
+    // A frozen or closed tab may never see the end of the running commit, so the later writes go
+    // ahead. Those of the commit cannot follow them, because they would replace newer values.
     const ahead = why === 'deposed' ? [] : later.splice(0);
     for (const write of ahead) this.#toInbox(write);
     const done = running.then((failed) => {
@@ -291,8 +297,8 @@ export class Tabs {
     this.#hear(message);
   }
 
-  // Chromium drops the messages for a tab that stands at a breakpoint. After a gap, the tabs tell each other everything
-  // again, as for a new leader.
+  // Chromium drops the messages for a tab that stands at a breakpoint. After a gap, the tabs tell
+  // each other everything again, as for a new leader.
   #checkSequence({ from: tab, sequence }) {
     // The name of a tab begins with the time at which it was opened.
     const expected = this.#expected.get(tab) ?? (tab > this.tab ? 0 : sequence);

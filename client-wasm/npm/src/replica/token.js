@@ -1,12 +1,14 @@
 // Access tokens: fetches them from the application, and tells whose they are.
 //
-// Invariant: every request of a client gets its token from `tokensOf`, so none carries the token of another account.
+// Invariant: every request of a client gets its token from `tokensOf`, so none carries the token of
+// another account.
 
 import { ShoalError, within } from '../errors.js';
 
 const FETCH_MS = 10_000;
 
-// Returns a function that fetches a token of `account`. The application vouches for tokens without a subject.
+// Returns a function that fetches a token of `account`. The application vouches for tokens without
+// a subject.
 export const tokensOf = (account, source) => async () => {
   // The writes of a user must wait for a login. An anonymous connection would give them up.
   if (!source && !(account.iss && account.sub)) return;
@@ -20,7 +22,8 @@ export const tokensOf = (account, source) => async () => {
   return token;
 };
 
-// Returns the token that the option `token` gives; nothing if no user is logged in. Fails with `no_token`.
+// Returns the token that the option `token` gives; nothing if no user is logged in. Fails with
+// `no_token`.
 async function fetchToken(source) {
   if (typeof source !== 'function') return source;
   try {
@@ -33,7 +36,8 @@ async function fetchToken(source) {
   }
 }
 
-// Returns a text that is equal for tokens with equal rights. A policy can derive rights from any claim.
+// Returns a text that is equal for tokens with equal rights. A policy can derive rights from any
+// claim.
 export function grantsOf(token) {
   const { exp, iat, nbf, jti, ...rest } = claims(token);
   return exp ? JSON.stringify(rest) : token;

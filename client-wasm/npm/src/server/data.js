@@ -1,6 +1,7 @@
 // Addresses, operations and results of the client for servers, and their forms in the JSON API.
 //
-// Shape: `at` is an encoded address. `exactValues` has the exact value of each entry and document with long numbers.
+// Shape: `at` is an encoded address. `exactValues` has the exact value of each entry and document
+// with long numbers.
 // Source: docs/reference/http.md. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
@@ -18,7 +19,8 @@ export function atOf(address) {
   return at;
 }
 
-// Returns an address as the end of a path. A URL would resolve the parts `.` and `..`, so such an address is encoded once more.
+// Returns an address as the end of a path. A URL would resolve the parts `.` and `..`, so such an
+// address is encoded once more.
 export const inPath = (at) => (/(^|\/)(%2E){1,2}(\/|$)/.test(at) ? encodeURIComponent(at) : at);
 
 export class Operation {
@@ -58,7 +60,8 @@ export class Operation {
 // The members of an operation that have a value.
 const WRITING = ['put', 'patch', 'document'];
 
-// Returns what is sent of an operation. Of a large map, that has only the lifetimes of the written fields.
+// Returns what is sent of an operation. Of a large map, that has only the lifetimes of the written
+// fields.
 export function membersOf(operation) {
   if (!(operation instanceof Operation))
     throw new ShoalError('value', 'expected an `Operation`, such as Operation.counterAdd(1)');
@@ -73,7 +76,8 @@ export function membersOf(operation) {
   return { ...operation.document, lifetime: { ...lifetime, fields } };
 }
 
-// Returns the members of an operation in which the unchanged numbers have the digits that were read.
+// Returns the members of an operation in which the unchanged numbers have the digits that were
+// read.
 export function withDigitsOf(read, members) {
   const exact = exactValues.get(read);
   const name = WRITING.find((one) => one in members);

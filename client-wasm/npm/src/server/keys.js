@@ -1,7 +1,9 @@
-// Reads, writes and batches of keys. A write counts once by its number in a session, or by an idempotency key.
+// Reads, writes and batches of keys. A write counts once by its number in a session, or by an
+// idempotency key.
 //
-// Shape: a *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number of its last write to each key;
-// `null` if that write may be in flight, so that the key needs another session.
+// Shape: a *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number
+// of its last write to each key; `null` if that write may be in flight, so that the key needs
+// another session.
 // Source: docs/reference/http.md. Invariant: a session's number is never used for two operations.
 
 import { ShoalError } from '../errors.js';
@@ -11,10 +13,12 @@ import { stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
 import { decodeName, encodeName, entryOf, inPath, writtenOf } from './data.js';
 
-// A session is replaced after this time, or when it has written this many keys. Nodes accept it for at least two days.
+// A session is replaced after this time, or when it has written this many keys. Nodes accept it for
+// at least two days.
 const SESSION_MS = 24 * 3600 * 1000;
 const SESSION_KEYS_MAX = 65_536;
-// The refusals of a region that has stored nothing. A batch that gets no other results moves to the next one.
+// The refusals of a region that has stored nothing. A batch that gets no other results moves to the
+// next one.
 const UNSERVED = ['unavailable', 'wrong_region'];
 
 export class Keys {
@@ -43,7 +47,8 @@ export class Keys {
     );
   }
 
-  // A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or after half of its time.
+  // A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or
+  // after half of its time.
   async readBeforeWrite(at, { call, settings }, { w, level }) {
     const usual = settings.w === 'majority' ? Math.floor(settings.n / 2) + 1 : settings.w;
     const isRelaxed =
@@ -55,7 +60,8 @@ export class Keys {
         guard: null,
       });
     } catch (error) {
-      // After `stale`, an earlier write is in a region that cannot be reached. This one becomes its sibling.
+      // After `stale`, an earlier write is in a region that cannot be reached. This one becomes its
+      // sibling.
       if (
         !(error?.code === 'stale'
           ? settings.conflict === 'siblings'
@@ -70,7 +76,8 @@ export class Keys {
     });
   }
 
-  // Calls `work` with a *turn*, `{ call, settings }`, when this client's earlier writes to a key have ended.
+  // Calls `work` with a *turn*, `{ call, settings }`, when this client's earlier writes to a key
+  // have ended.
   inTurn(at, options, work) {
     const transport = this.#transport;
     const call = transport.begin(options);
@@ -111,7 +118,8 @@ export class Keys {
     return this.#sendNumbered({ ...pending, body: decodeName(pending.body) }, call, true);
   }
 
-  // Returns a result or an error for each item. Each area gets a request of its own, because other nodes may serve it.
+  // Returns a result or an error for each item. Each area gets a request of its own, because other
+  // nodes may serve it.
   async batch(items, parameters, call) {
     const areas = new Map();
     for (const name of new Set(items.map(({ at }) => keyspaceOf(at))))

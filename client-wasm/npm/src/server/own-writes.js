@@ -1,7 +1,8 @@
 // The latest writes of a client, which it must still read after a move to another region.
 //
-// Shape: by address, a write has its `context`, the time `until` which it counts, and the `regions` that are known to have it.
-// A region that may lack a *forgotten* write is read at the level `each`.
+// Shape: by address, a write has its `context`, the time `until` which it counts, and the `regions`
+// that are known to have it. A region that may lack a *forgotten* write is read at the level
+// `each`.
 // A cluster without regions leaves this empty. Source: docs/design/regions.md#clients.
 
 import { errorOf, keyspaceOf } from '../http/transport.js';
@@ -19,7 +20,8 @@ export class OwnWrites {
   // The newest forgotten write for each `keyspace` and set of `regions`.
   #forgotten = new Map();
 
-  // Remembers an acknowledgement, and forgets a context that is lost. No read asks the fallbacks of a sloppy write.
+  // Remembers an acknowledgement, and forgets a context that is lost. No read asks the fallbacks of
+  // a sloppy write.
   note(at, { code, fallbacks, context }, region) {
     const isWrite = region && fallbacks === 0 && context;
     if (isWrite && this.#writes.get(at)?.regions.has(region) === false)
@@ -51,7 +53,8 @@ export class OwnWrites {
       if (write.keyspace === keyspace) this.#forgotten.delete(id);
   }
 
-  // Sends a read to a node of `region`, so that it shows the writes or fails with `stale`. A scan has the `prefixes` of its addresses.
+  // Sends a read to a node of `region`, so that it shows the writes or fails with `stale`. A scan
+  // has the `prefixes` of its addresses.
   guard = async (request, region, send) => {
     const now = performance.now();
     for (const write of this.#writes.values()) {
@@ -91,8 +94,9 @@ export class OwnWrites {
     });
   }
 
-  // Brings the writes whose addresses have one of these prefixes to a region, by reading their keys there with `send`.
-  // Those that cannot be fetched fail one query, or the last writes to a lost region would stop all.
+  // Brings the writes whose addresses have one of these prefixes to a region, by reading their keys
+  // there with `send`. Those that cannot be fetched fail one query, or the last writes to a lost
+  // region would stop all.
   async #carry(prefixes, region, send) {
     const missing = this.#missingIn(region, prefixes);
     const stale = [];

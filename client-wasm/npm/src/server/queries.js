@@ -1,7 +1,9 @@
-// The methods of the client for servers that concern whole collections: scans, queries, indexes and keyspaces.
+// The methods of the client for servers that concern whole collections: scans, queries, indexes and
+// keyspaces.
 //
-// Shape: a *source* has `ask(paging)`, which gets one response, and `convert` for its rows. A node bounds the work of each response,
-// so that can be short or empty and still have a cursor. Types and their documentation: server.d.ts.
+// Shape: a *source* has `ask(paging)`, which gets one response, and `convert` for its rows. A node
+// bounds the work of each response, so that can be short or empty and still have a cursor. Types
+// and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
 import { only, sleep } from '../http/call.js';
@@ -328,7 +330,8 @@ function indexOf(index) {
   return { name, paths, collection: decodeName(collection), across, ready, progress };
 }
 
-// Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what does not fit into a name.
+// Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what does
+// not fit into a name.
 function defaultName(collection, paths, across) {
   const name = [collection, ...paths, across && 'across'].filter(Boolean).join('-');
   const valid = name.replace(/[^\w.-]/g, '').slice(0, 55);

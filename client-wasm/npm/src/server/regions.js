@@ -1,7 +1,8 @@
 // The routes of a server: the order in which it uses its nodes and their regions.
 //
-// Shape: the named region comes first, and then the others by their round trips. A region that has failed a request which another one
-// then served is *left*: it comes last until it has been healthy for a minute. Within a region, the client stays with one node.
+// Shape: the named region comes first, and then the others by their round trips. A region that has
+// failed a request which another one then served is *left*: it comes last until it has been healthy
+// for a minute. Within a region, the client stays with one node.
 // Source: docs/design/regions.md#clients.
 // Invariant: the data of a confined keyspace goes only to nodes that have named one of its regions.
 
@@ -13,9 +14,11 @@ import { originsOf } from '../http/urls.js';
 // Round trips that differ by less are equal, and the order of the URLs decides.
 const MARGIN_MS = 10;
 const RETURN_MS = 60_000;
-// A request turns to the next region after this many nodes. A third silent one would leave it a tenth of its time.
+// A request turns to the next region after this many nodes. A third silent one would leave it a
+// tenth of its time.
 const FAILURES_MAX = 2;
-// Longest wait for the round trips of all nodes, and the time between two checks of the nodes that have failed.
+// Longest wait for the round trips of all nodes, and the time between two checks of the nodes that
+// have failed.
 const MEASURE_MS = 1500;
 const CHECK_MS = 10_000;
 
@@ -65,7 +68,8 @@ export class ServerRoutes {
     this.#demote(node);
     if (code !== 'wrong_region') return;
 
-    // A keyspace has moved. The next call fetches its settings. Further attempts follow it, unless they carry the data of another one.
+    // A keyspace has moved. The next call fetches its settings. Further attempts follow it, unless
+    // they carry the data of another one.
     const { settings } = this.#transport;
     this.#areNamed = true;
     const moved = keyspaces.length === 1 && { regions: problem.regions, confined: true };
@@ -139,7 +143,8 @@ export class ServerRoutes {
     }
   }
 
-  // Delays the return to each region in which no node is ready, and measures new nodes. Only the first measurement is waited for.
+  // Delays the return to each region in which no node is ready, and measures new nodes. Only the
+  // first measurement is waited for.
   async #check(call) {
     for (const region of [...this.#leftUntil.keys()].filter(this.#isLeft)) {
       const asked = this.urls
@@ -153,7 +158,8 @@ export class ServerRoutes {
     this.#checkAt = performance.now() + CHECK_MS;
   }
 
-  // Adds the nodes of a confined keyspace. Other nodes name them when they refuse a listing, which carries no data.
+  // Adds the nodes of a confined keyspace. Other nodes name them when they refuse a listing, which
+  // carries no data.
   async #findNodes(keyspace, call) {
     const listing = { method: 'GET', path: `data/${encodeURIComponent(keyspace)}/?limit=1` };
     const hosts = await this.#transport.request(listing, call).then(
@@ -165,7 +171,8 @@ export class ServerRoutes {
     await this.#measureAll(call, MEASURE_MS);
   }
 
-  // Measures the nodes that have never responded, and orders the regions. Without failover, a new one comes last.
+  // Measures the nodes that have never responded, and orders the regions. Without failover, a new
+  // one comes last.
   async #measureAll(call, waitMs) {
     const pending = Promise.all(
       this.urls.filter((node) => !this.#measured.has(node)).map((node) => this.#measure(node)),

@@ -1,6 +1,7 @@
 // Reads the server-sent events of a watch, and continues after the last one at any node.
 //
-// Invariant: the stream is read only while the application waits for a change. So slow work needs no memory, and is no silence of the node.
+// Invariant: the stream is read only while the application waits for a change. So slow work needs
+// no memory, and is no silence of the node.
 // Source: docs/reference/http.md. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
@@ -47,7 +48,8 @@ export async function* watch(transport, at, { position, below, initial, signal, 
   }
 }
 
-// Throws an error that is final, or the last one when every node has failed and the timeout has passed.
+// Throws an error that is final, or the last one when every node has failed and the timeout has
+// passed.
 async function* follow(transport, request, position, begin) {
   const { routes } = transport;
   const route = await routes.locate(request, begin());
@@ -143,7 +145,8 @@ class Stream {
     }
   }
 
-  // Yields the changes that end in this text. Only a line feed ends a line; other line breaks can be in values.
+  // Yields the changes that end in this text. Only a line feed ends a line; other line breaks can
+  // be in values.
   *#read(text) {
     const lines = text.split('\n');
     lines[0] = this.#rest + lines[0];

@@ -1,7 +1,8 @@
 // Keeps the digits of numbers that were read as doubles, and are written back unchanged.
 //
-// Shape: a number is unchanged if the read had the same double under the same names. Positions in arrays do not matter, so elements
-// can move. Numbers that share a double are matched in their order. An *exact* value is a result of `parseExact`.
+// Shape: a number is unchanged if the read had the same double under the same names. Positions in
+// arrays do not matter, so elements can move. Numbers that share a double are matched in their
+// order. An *exact* value is a result of `parseExact`.
 // Source: docs/reference/rules/documents.md#values-that-are-not-json.
 
 import { LONG_NUMBER, MARK, isObject, isText, parse, parseExact, stringify } from './json.js';
@@ -42,7 +43,8 @@ export const exactAt = (view = [], path) =>
     );
   });
 
-// Returns a JSON text in which the unchanged numbers have their digits from the exact values that were `read`.
+// Returns a JSON text in which the unchanged numbers have their digits from the exact values that
+// were `read`.
 export function withDigits(text, read) {
   const stored = {};
   mapLeaves(

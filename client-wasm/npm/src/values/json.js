@@ -1,10 +1,12 @@
-// Reads and writes JSON in which integers beyond 2^53 are `bigint`s, and converts bytes to strings that sort like them.
+// Reads and writes JSON in which integers beyond 2^53 are `bigint`s, and converts bytes to strings
+// that sort like them.
 
 import { ShoalError } from '../errors.js';
 
 // More than nodes accept. It ends the walk through a value that contains itself.
 export const DEPTH_MAX = 999;
-// Begins a string that stands for a number while `JSON` handles it. It is random, so no value can imitate it.
+// Begins a string that stands for a number while `JSON` handles it. It is random, so no value can
+// imitate it.
 export const MARK = `n${Math.random().toString(36).slice(2)}:`;
 const MARKED = new RegExp(`"${MARK}(.+?)"`, 'g');
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
@@ -38,8 +40,9 @@ export function stringify(value) {
   return JSON.stringify(value, mark)?.replace(MARKED, '$1');
 }
 
-// Returns the path to the first part of a value that `parse` would not return as it was written; nothing if there is none.
-// A field that is `undefined` is absent, and a plain object can name its own `toJSON`.
+// Returns the path to the first part of a value that `parse` would not return as it was written;
+// nothing if there is none. A field that is `undefined` is absent, and a plain object can name its
+// own `toJSON`.
 export function flawOf(value, depth = 0) {
   if (isPlain(value) && isConverted(value)) value = value.toJSON();
   if (value === null || isText(value) || value === !!value || Number.isFinite(value)) return;
@@ -61,7 +64,8 @@ export function checkJson(code, value, path = []) {
     throw new ShoalError(code, `\`${[...path, ...flaw].join('.') || 'value'}\` is not plain JSON`);
 }
 
-// An object without a class or symbols as keys. It may come from another realm, which has its own `Object`.
+// An object without a class or symbols as keys. It may come from another realm, which has its own
+// `Object`.
 const isPlain = (value) =>
   isObject(value) &&
   !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) &&
@@ -83,7 +87,8 @@ export const isObject = (value) => Object.prototype.toString.call(value) === '[o
 // Returns a string with one character for each byte.
 export const binary = (bytes) => bytes.reduce((text, byte) => text + String.fromCharCode(byte), '');
 
-// Returns the bytes of a text in that form. JavaScript's own order is that of UTF-16, which differs from that of nodes.
+// Returns the bytes of a text in that form. JavaScript's own order is that of UTF-16, which differs
+// from that of nodes.
 export const utf8 = (text) =>
   /[^\0-\x7f]/.test(text) ? binary(new TextEncoder().encode(text)) : text;
 

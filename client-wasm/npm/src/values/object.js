@@ -1,9 +1,11 @@
-// Reads the view of an object from its canonical bytes (docs/formats/object.md). A query reads only its own fields.
+// Reads the view of an object from its canonical bytes (docs/formats/object.md). A query reads only
+// its own fields.
 //
-// Shape: a *view* lists the live content by type, each as `{ type, value }`: usually one type, several after
-// concurrent writes of different types. The readers of one body share a *place*, in which they note its values and edits.
-// Dates are read only where they can decide something.
-// Invariant: views are those of `protocol/src/object/projection.rs`. `test/object.test.mjs` compares them.
+// Shape: a *view* lists the live content by type, each as `{ type, value }`: usually one type,
+// several after concurrent writes of different types. The readers of one body share a *place*, in
+// which they note its values and edits. Dates are read only where they can decide something.
+// Invariant: views are those of `protocol/src/object/projection.rs`. `test/object.test.mjs`
+// compares them.
 
 import {
   LONG_NUMBER,
@@ -41,9 +43,9 @@ let time;
 let ends;
 let marker;
 
-// Returns the `view` of the object at `offset`, and the time at which the first value in it `ends`. `rules` has the
-// keyspace's `conflict` and the `time`. With `fields` (sorted binary strings), other top-level fields may be left out.
-// An unreadable object shows nothing.
+// Returns the `view` of the object at `offset`, and the time at which the first value in it `ends`.
+// `rules` has the keyspace's `conflict` and the `time`. With `fields` (sorted binary strings),
+// other top-level fields may be left out. An unreadable object shows nothing.
 export function project(input, offset, rules, fields) {
   ({ conflict, time } = rules);
   ends = Infinity;
@@ -233,7 +235,8 @@ const expiredAt = ({ type, expiry, start, end }) =>
     ? bytes.subarray(start, end).reduce((value, byte) => value * 256 + byte)
     : 0);
 
-// Returns dots in the order of their dates, each as one number: date, actor and count, with 64 bits each.
+// Returns dots in the order of their dates, each as one number: date, actor and count, with 64 bits
+// each.
 const datedDots = () =>
   Array.from(
     { length: next() / 3 },

@@ -1,7 +1,7 @@
 // Reads the pages of a collection, as `client-wasm/src/replica/pages.rs` writes them.
 //
-// Shape: a page is a pair of its start, as a binary string, and its bytes. A list of pages is sorted by start. Neither
-// is ever changed.
+// Shape: a page is a pair of its start, as a binary string, and its bytes. A list of pages is
+// sorted by start. Neither is ever changed.
 
 import { compareBytes, textOf, utf8 } from './json.js';
 
@@ -21,7 +21,8 @@ export function bisect(items, isBefore) {
   return low;
 }
 
-// Calls `visit` with the offsets of each row's key, object and proofs, until it returns something. Returns that.
+// Calls `visit` with the offsets of each row's key, object and proofs, until it returns something.
+// Returns that.
 function walk(bytes, visit) {
   for (let at = 0; at < bytes.length;) {
     const start = at + HEAD_BYTES + length(bytes, at);
@@ -32,8 +33,8 @@ function walk(bytes, visit) {
   }
 }
 
-// Returns the rows of a page: each has its `key`, and an object in `bytes` from `start` to `end`. Keys that are not text
-// are left out.
+// Returns the rows of a page: each has its `key`, and an object in `bytes` from `start` to `end`.
+// Keys that are not text are left out.
 export function rowsOf([, bytes]) {
   const rows = [];
   walk(bytes, (at, start, end) => {
@@ -64,7 +65,8 @@ export function findRow(pages, key) {
   );
 }
 
-// Applies changed pages; one without bytes is removed. Returns the new list, and the pages that have left and entered it.
+// Applies changed pages; one without bytes is removed. Returns the new list, and the pages that
+// have left and entered it.
 export function withPages(pages, changed) {
   const all = [...pages];
   const left = [];
@@ -84,7 +86,8 @@ export function withPages(pages, changed) {
   return [all, left, entered];
 }
 
-// Calls `visit` with each key whose object differs between two lists of pages, and with its new row if it has one.
+// Calls `visit` with each key whose object differs between two lists of pages, and with its new row
+// if it has one.
 export function eachDifference(left, entered, visit) {
   const before = new Map();
   for (const page of left) for (const row of rowsOf(page)) before.set(row.key, row);

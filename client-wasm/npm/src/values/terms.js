@@ -1,14 +1,16 @@
 // The terms of a field, their order, and cursors.
 //
 // Shape: a term is a binary string that sorts like its value, and begins with the tag of its type.
-// Source: `protocol/src/query/{field,number,term}.rs`. Cursors have the same bytes as those of nodes.
+// Source: `protocol/src/query/{field,number,term}.rs`. Cursors have the same bytes as those of
+// nodes.
 
 import { MARK, binary, isObject, isText, utf8 } from './json.js';
 
 const SORTED_BYTES_MAX = 1024;
 const EXPONENT_MAX = 10_000;
 
-// For the values of a register with long numbers: the same values from `parseExact`, at the same indexes.
+// For the values of a register with long numbers: the same values from `parseExact`, at the same
+// indexes.
 export const exactValues = new WeakMap();
 
 // Returns the term of a value; `undefined` for arrays, objects and bytes.
@@ -19,7 +21,8 @@ export function termOf(value) {
   if (typeof value === 'number' || typeof value === 'bigint') return numberTerm(value);
 }
 
-// Returns the sign, DIGITS and e of a number 0.DIGITS × 10^e, which may be marked. Zero has no digits.
+// Returns the sign, DIGITS and e of a number 0.DIGITS × 10^e, which may be marked. Zero has no
+// digits.
 export function decimalOf(number) {
   const [, sign, whole, fraction, power] = /(-?)(\d*)\.?(\d*)e?(.*)/i.exec(
     isText(number) ? number.slice(MARK.length) : number,
@@ -69,7 +72,8 @@ export const members = (values, name) =>
     .filter((one) => isObject(one) && Object.hasOwn(one, name))
     .map((one) => one[name]);
 
-// A *position* is [collection, key], or [collection, key, sort key, path] in the order of a field, as binary strings.
+// A *position* is [collection, key], or [collection, key, sort key, path] in the order of a field,
+// as binary strings.
 export const compare = (a, b) => order(a[2], b[2]) || order(a[0], b[0]) || order(a[1], b[1]);
 export const order = (a, b) => (a === b ? 0 : a < b ? -1 : 1);
 

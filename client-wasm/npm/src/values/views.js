@@ -12,7 +12,8 @@ export class Reading {
   #view;
   told = this;
 
-  // Takes the parts of `Engine::shown`, of which the first three suffice. `onEnd` gets the time at which the view expires.
+  // Takes the parts of `Engine::shown`, of which the first three suffice. `onEnd` gets the time at
+  // which the view expires.
   constructor(
     [
       object,
@@ -88,8 +89,8 @@ function selected(value, paths) {
     );
 }
 
-// Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several values to `conflicts`.
-// With `exactValues` as `exact`, long numbers stay marked.
+// Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several
+// values to `conflicts`. With `exactValues` as `exact`, long numbers stay marked.
 export function plain(view, path, conflicts, exact) {
   const field = ([name, view]) => [
     name,

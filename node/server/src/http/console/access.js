@@ -1,4 +1,5 @@
-// What the pages about users, groups and the policy share. A user chooses its own name, so the address is shown with it.
+// What the pages about users, groups and the policy share. A user chooses its own name, so the
+// address is shown with it.
 
 import { dataHref, fetchJson, query } from './api.js';
 import { card, faint, link, make, problem } from './dom.js';
@@ -16,7 +17,8 @@ export const policyIfAllowed = () =>
     (error) => (error.status === 403 ? undefined : Promise.reject(error)),
   );
 
-// Returns the `fetchPage` of users or groups. Without a policy there is no keyspace `access`, and so are none of them.
+// Returns the `fetchPage` of users or groups. Without a policy there is no keyspace `access`, and
+// so are none of them.
 export const pagesOf = (list, parameters) => async (paging) => {
   const page = await fetchJson(`/v1/${list}${query({ ...paging, ...parameters })}`).catch(
     (error) => (error.code === 'unknown_keyspace' ? {} : Promise.reject(error)),

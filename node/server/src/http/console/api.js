@@ -1,4 +1,5 @@
-// Requests to the node that served this page (docs/reference/http.md). The node checks the rights of the token.
+// Requests to the node that served this page (docs/reference/http.md). The node checks the rights
+// of the token.
 
 const TOKEN = 'shoal-token';
 // Longer than the node's own deadline, so that its response says what went wrong.
@@ -16,7 +17,8 @@ if (linked) {
   history.replaceState(null, '', location.pathname);
 }
 
-// A request that failed. The status is 0 if the node did not respond. That for an absent key can have a context.
+// A request that failed. The status is 0 if the node did not respond. That for an absent key can
+// have a context.
 export class Refusal extends Error {
   constructor(status, { code, detail, command }, context) {
     super(detail);
@@ -74,7 +76,8 @@ export function readable(part) {
 // Returns the link to the page of encoded parts.
 export const dataHref = (parts) => `#/data/${parts.join('/')}`;
 
-// Joins encoded parts. Browsers resolve `.` and `..` in a path, so an address with such a part is encoded once more.
+// Joins encoded parts. Browsers resolve `.` and `..` in a path, so an address with such a part is
+// encoded once more.
 export function address(parts) {
   const hasDots = parts.some((part) => /^(\.|%2e){1,2}$/i.test(part));
   return hasDots ? encodeURIComponent(parts.join('/')) : parts.join('/');

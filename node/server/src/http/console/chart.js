@@ -1,4 +1,5 @@
-// A chart of the node's samples over time. The pointer and the arrow keys choose the sample whose values are shown.
+// A chart of the node's samples over time. The pointer and the arrow keys choose the sample whose
+// values are shown.
 
 import { faint, make, span, update } from './dom.js';
 
@@ -7,8 +8,9 @@ const HEIGHT = 100;
 // The time axis grows with the samples from this length to one hour.
 const SPAN_MS_MIN = 180000;
 
-// `series` are `{name, of}`, where `of` returns the value of a sample or null. `base` is the step between units, and
-// `detail` adds a remark on a sample. Returns the element, and the function that shows a history in it.
+// `series` are `{name, of}`, where `of` returns the value of a sample or null. `base` is the step
+// between units, and `detail` adds a remark on a sample. Returns the element, and the function that
+// shows a history in it.
 export function chart({ title, series, format, base = 1000, detail = () => '' }) {
   const legend = make('div', { class: 'legend' });
   const top = make('div', { class: 'top' });

@@ -1,5 +1,6 @@
-// The console: chooses the page by the fragment of the address, and asks for the state of the cluster every few
-// seconds. A page is a function that fills an element. It may return a function, which then gets each new state.
+// The console: chooses the page by the fragment of the address, and asks for the state of the
+// cluster every few seconds. A page is a function that fills an element. It may return a function,
+// which then gets each new state.
 
 import { fetchJson, hasToken, logIn, logOut, send } from './api.js';
 import { dataPage } from './data.js';

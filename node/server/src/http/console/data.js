@@ -1,4 +1,5 @@
-// The pages that lead to a key: keyspaces, the collections of one, and keys. `parts` are the encoded parts of an address.
+// The pages that lead to a key: keyspaces, the collections of one, and keys. `parts` are the
+// encoded parts of an address.
 
 import { dataHref, encoded, fetchJson, query, readable } from './api.js';
 import { documents } from './documents.js';

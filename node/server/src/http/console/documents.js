@@ -1,5 +1,5 @@
-// The keys of a collection or a keyspace as a table, with a column for each field. The node filters and sorts. The query is
-// part of the page's address, so a link repeats it.
+// The keys of a collection or a keyspace as a table, with a column for each field. The node filters
+// and sorts. The query is part of the page's address, so a link repeats it.
 
 import { address, dataHref, encoded, query, readable, send } from './api.js';
 import { badge, button, counted, faint, form, input, link, make, remark, short } from './dom.js';
@@ -166,7 +166,8 @@ export function documents(place, { parts, isAcross, tools }, parameters) {
   return ask({});
 }
 
-// Returns the address of a row, its conflicts, and its values by path. A value that is no object has the empty path.
+// Returns the address of a row, its conflicts, and its values by path. A value that is no object
+// has the empty path.
 function rowOf(keyspace, row) {
   const fields = new Map();
   const collect = (value, names) => {
@@ -186,7 +187,8 @@ function rowOf(keyspace, row) {
   return { parts: [keyspace, ...names], fields, conflicts: member(row, 'conflicts') ?? {} };
 }
 
-// Returns the paths of the rows. If they are too many to show, the `wanted` and the frequent ones come first.
+// Returns the paths of the rows. If they are too many to show, the `wanted` and the frequent ones
+// come first.
 function pathsOf(rows, wanted) {
   const groups = Map.groupBy(
     rows.flatMap(({ fields }) => [...fields.keys()]),

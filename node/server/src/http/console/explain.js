@@ -1,4 +1,5 @@
-// Draws `GET /v1/explain`: the writes that make up a key, the earlier ones that each may have replaced, and the replicas.
+// Draws `GET /v1/explain`: the writes that make up a key, the earlier ones that each may have
+// replaced, and the replicas.
 
 import { badge, card, faint, make, remark, short, table } from './dom.js';
 

@@ -1,5 +1,5 @@
-// The conditions of a query. Each is `{path, operator, operand}`; the operand is JSON as text, so that large numbers stay exact.
-// An `or` has no path, and its operand is the array of its branches.
+// The conditions of a query. Each is `{path, operator, operand}`; the operand is JSON as text, so
+// that large numbers stay exact. An `or` has no path, and its operand is the array of its branches.
 
 import { form, input, make } from './dom.js';
 import { parse } from './json.js';

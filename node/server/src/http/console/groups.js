@@ -41,7 +41,8 @@ const apart = (...sides) =>
     sides.map((side) => make('div', { class: 'line' }, side)),
   );
 
-// Returns a field for one of the policy's names. They are unknown to a token that cannot read the policy.
+// Returns a field for one of the policy's names. They are unknown to a token that cannot read the
+// policy.
 function choice(name, label, names, value) {
   if (!names) return input(name, label, { required: true, value });
   const options = [...new Set([value ?? '', ...names])].map((one) =>
@@ -90,7 +91,8 @@ function groupPage(page, id, policy, notice) {
   const body = make('div', { class: 'page' });
   page.append(make('h1', {}, link('#/groups', 'Groups'), faint(' / '), id), notice, body);
 
-  // Returns a listener that sends the request that `describe` returns, and then shows the group again.
+  // Returns a listener that sends the request that `describe` returns, and then shows the group
+  // again.
   const changing = (describe, done = () => 'Saved.') =>
     reporting(notice, async (fields) => {
       const request = await describe(fields);

@@ -1,4 +1,5 @@
-// Judges the state of the cluster: which nodes there are, whether all is well, and what to do if not.
+// Judges the state of the cluster: which nodes there are, whether all is well, and what to do if
+// not.
 
 import { byName, counted, percentDone, progressText, sentence, total } from './dom.js';
 

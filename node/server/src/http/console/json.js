@@ -1,10 +1,11 @@
-// Reads records without changing their values. `JSON.parse` rounds large numbers and sorts numeric names, and an edit
-// would write those changes back. So values stay text here.
+// Reads records without changing their values. `JSON.parse` rounds large numbers and sorts numeric
+// names, and an edit would write those changes back. So values stay text here.
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s"{}[\],:]+/g;
 const INDENTED_LEVELS_MAX = 8;
 
-// Parses valid JSON into `{source, members}` for an object, `{source, items}` for an array, and `{source}` otherwise.
+// Parses valid JSON into `{source, members}` for an object, `{source, items}` for an array, and
+// `{source}` otherwise.
 export function parse(text) {
   const tokens = text.matchAll(TOKEN);
   const next = () => {
@@ -28,7 +29,8 @@ export function parse(text) {
 export const member = (object, name) =>
   object.members.has(name) ? JSON.parse(object.members.get(name).source) : undefined;
 
-// Indents valid JSON. Deep levels stay on one line: with their indentation, a text could be a hundred times as long.
+// Indents valid JSON. Deep levels stay on one line: with their indentation, a text could be a
+// hundred times as long.
 export function pretty(text) {
   const tokens = text.match(TOKEN);
   let depth = 0;
@@ -44,7 +46,8 @@ export function pretty(text) {
   return tokens.map(spaced).join('');
 }
 
-// Returns the content of a record or of a map's field: one item, or several if concurrent writes left several types.
+// Returns the content of a record or of a map's field: one item, or several if concurrent writes
+// left several types.
 export function contents(record) {
   const several = record.items ?? record.members.get('conflict')?.items;
   if (several) return several.flatMap(contents);
@@ -59,7 +62,8 @@ export function contents(record) {
   return type ? [{ type, source: value.source }] : [];
 }
 
-// Returns `{json}` with the text of a JSON value, or `{contentType, bytes, text}`. Binary data has no `text`.
+// Returns `{json}` with the text of a JSON value, or `{contentType, bytes, text}`. Binary data has
+// no `text`.
 export function registerValue(value) {
   const expiresAt = member(value, 'expires_at');
   if (value.members.has('json')) return { json: value.members.get('json').source, expiresAt };

@@ -1,5 +1,5 @@
-// The page of one key: reads it, and sends each change together with what the page has shown. So a change never replaces
-// a write that the person has not seen.
+// The page of one key: reads it, and sends each change together with what the page has shown. So a
+// change never replaces a write that the person has not seen.
 
 import { address, fetchJson, query, readable, send } from './api.js';
 import { button, card, make, problem, remark, sentence, short, update } from './dom.js';
@@ -110,7 +110,8 @@ function present(record, key, name) {
   );
 }
 
-// Returns the functions that change a key, which was read as `record` or was absent. Operands are JSON as text.
+// Returns the functions that change a key, which was read as `record` or was absent. Operands are
+// JSON as text.
 function changes(place, record, context, isConsistent) {
   const version = record?.members.get('version')?.source;
   const condition = version ? { 'if-match': `"${version}"` } : { 'if-none-match': '*' };

@@ -1,4 +1,5 @@
-// The page for finding faults: how the nodes see each other, the state of repair, and the space of this node.
+// The page for finding faults: how the nodes see each other, the state of repair, and the space of
+// this node.
 
 import {
   badge,

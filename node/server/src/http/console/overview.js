@@ -142,7 +142,8 @@ function share({ place, responds, holdsData }, all) {
   ];
 }
 
-// Returns the rate of a replica's responses between two readings of the metrics, and their mean time.
+// Returns the rate of a replica's responses between two readings of the metrics, and their mean
+// time.
 function load({ name }, earlier, now) {
   if (!earlier || !now || now.at === earlier.at) return [faint('–'), faint('–')];
   const added = (what) =>

@@ -8,8 +8,8 @@ const PAGE_REQUESTS_MAX = 30;
 // A query that finds little waits for a click after it has examined this many rows.
 const PAGE_EXAMINED_MAX = 100000;
 
-// Fills `results`. `fetchPage` gets a cursor and a limit, and `render` makes a table of all rows so far.
-// Without a `noun`, the rows are not counted.
+// Fills `results`. `fetchPage` gets a cursor and a limit, and `render` makes a table of all rows so
+// far. Without a `noun`, the rows are not counted.
 export function paged(results, { noun, none, fetchPage, render }) {
   const found = make('div');
   const foot = make('div', { class: 'line foot', role: 'status' });

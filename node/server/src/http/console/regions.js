@@ -1,4 +1,5 @@
-// The regions on a circle with the round trips between them, and a table of the lag in each direction.
+// The regions on a circle with the round trips between them, and a table of the lag in each
+// direction.
 
 import { faint, link, make, number, short, span, table } from './dom.js';
 

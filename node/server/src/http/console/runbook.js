@@ -1,4 +1,5 @@
-// Shows the runbooks. They use a small part of Markdown: headings, paragraphs, lists, tables and code.
+// Shows the runbooks. They use a small part of Markdown: headings, paragraphs, lists, tables and
+// code.
 
 import { send } from './api.js';
 import { card, link, make, table } from './dom.js';
@@ -63,7 +64,8 @@ function block(lines) {
     : make('ol', { start: parseInt(text, 10) }, items);
 }
 
-// A link to another document than a runbook becomes plain text, because the node does not have that document.
+// A link to another document than a runbook becomes plain text, because the node does not have that
+// document.
 function inline(text) {
   return text.split(/(`[^`]+`|\*\*[^*]+\*\*|\[[^\]]+\]\([^)]+\))/).map((piece, at) => {
     if (at % 2 === 0) return piece;

@@ -1,4 +1,5 @@
-// The page of tenants: what each credential uses of this node, where it is throttled, and the storage quotas.
+// The page of tenants: what each credential uses of this node, where it is throttled, and the
+// storage quotas.
 
 import { fetchJson } from './api.js';
 import { badge, bytes, card, faint, make, number, problem, remark, table, update } from './dom.js';

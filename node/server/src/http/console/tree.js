@@ -1,10 +1,12 @@
-// The collections of a keyspace as a tree. A name is split after each `:` and `/`, as grants split it.
+// The collections of a keyspace as a tree. A name is split after each `:` and `/`, as grants split
+// it.
 
 import { dataHref, encoded, fetchJson, query, readable } from './api.js';
 import { link, make, short } from './dom.js';
 import { paged } from './paging.js';
 
-// Fills `place` with one level: the names that begin with `prefix`. Labels leave out their first `hidden` characters.
+// Fills `place` with one level: the names that begin with `prefix`. Labels leave out their first
+// `hidden` characters.
 export function tree(place, keyspace, { prefix, none, hidden = 0 }) {
   const branchOf = (name) => {
     const end = typeof name === 'string' ? name.slice(prefix.length).search(/[:/]/) : -1;

@@ -1,5 +1,5 @@
-// Shows the content of a key by its type, with the controls that change it. `key` has the functions of key.js, and
-// `path` leads to a field of a map.
+// Shows the content of a key by its type, with the controls that change it. `key` has the functions
+// of key.js, and `path` leads to a field of a map.
 
 import {
   badge,
@@ -101,7 +101,8 @@ function register({ values }, key, path) {
   return shown;
 }
 
-// Shows one value. Its bytes are only offered as a file, because a client's data must never run as a page.
+// Shows one value. Its bytes are only offered as a file, because a client's data must never run as
+// a page.
 function plain(value) {
   const expiry = value.expiresAt && remark(`Expires ${new Date(value.expiresAt).toLocaleString()}`);
   const download = () => {
@@ -200,7 +201,8 @@ function siblings(values, key, path) {
   ];
 }
 
-// Returns an editor for the merged value, which begins as `start`. If all siblings are objects, a table chooses each field in which they differ.
+// Returns an editor for the merged value, which begins as `start`. If all siblings are objects, a
+// table chooses each field in which they differ.
 function merger(values, key, path, start = values[0]) {
   const expiresAt =
     values.every((value) => value.expiresAt) && Math.max(...values.map((value) => value.expiresAt));

@@ -1,7 +1,9 @@
-"""A client of the JSON API that needs only Python's standard library. Other programs can copy `Shoal` and `Session`.
+"""A client of the JSON API that needs only Python's standard library. Other programs can copy
+`Shoal` and `Session`.
 
-The rest tests the API: api.py PID URL URL URL LOGIN_URL TOKEN TOKEN, with the URLs of three nodes and the process id of the last one, which the
-test kills. LOGIN_URL is a node of another cluster, which has a policy with groups and accepts these tokens of two users.
+The rest tests the API: api.py PID URL URL URL LOGIN_URL TOKEN TOKEN, with the URLs of three nodes
+and the process id of the last one, which the test kills. LOGIN_URL is a node of another cluster,
+which has a policy with groups and accepts these tokens of two users.
 """
 
 import http.client
@@ -69,7 +71,9 @@ class Shoal:
 
 
 class Session:
-    """Writes that count once each, even if nodes or connections fail: each is repeated at random nodes until one acknowledges it."""
+    """Writes that count once each, even if nodes or connections fail: each is repeated at random
+    nodes until one acknowledges it.
+    """
 
     def __init__(self, nodes):
         self.nodes = nodes
@@ -406,7 +410,8 @@ def main():
     shoal = Described(urls[1], description)
     ada = "/v1/data/app/people/ada"
 
-    # Concurrent writes become siblings. A write with the context of a read replaces the siblings that the read returned.
+    # Concurrent writes become siblings. A write with the context of a read replaces the siblings
+    # that the read returned.
     expect(shoal.call("GET", ada)[0], 404)
     status, problem, _ = shoal.call("PUT", ada, {"city": "London"})
     expect((status, problem["code"]), (428, "context_required"))
@@ -511,7 +516,8 @@ def main():
     expect(shoal.call("GET", "/v1/data/app/people/eve")[1]["values"], [{"json": "Milan"}])
     expect(shoal.call("POST", "/v1/batch", [operations[0]] * 1001)[0], 413)
 
-    # Each number of a session stands for one write, however often it is sent, and to whichever node.
+    # Each number of a session stands for one write, however often it is sent, and to whichever
+    # node.
     granted = shoal.call("POST", "/v1/sessions")[1]["session"]
     stock = "/v1/data/app/things/stock"
     for number, by, node, status in [

@@ -1,4 +1,6 @@
-"""Compares a node's responses with its own description of its API, and lists the described operations that were never used."""
+"""Compares a node's responses with its own description of its API, and lists the described
+operations that were never used.
+"""
 
 import json
 import re
@@ -60,7 +62,9 @@ class Description:
             self.silent.discard(fits[0])
 
     def wrong(self, schema, value, at="the response"):
-        """Returns how a value violates a schema; None if it is valid. Supports only the parts of JSON Schema that the description uses."""
+        """Returns how a value violates a schema; None if it is valid. Supports only the parts of
+        JSON Schema that the description uses.
+        """
         if schema is True:
             return None
         schema = self.resolve(schema)
