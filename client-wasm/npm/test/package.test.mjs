@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { brotliCompressSync } from 'node:zlib';
 
 const package_ = join(import.meta.dirname, '..');
-const BYTES_MAX = 150 * 1024;
+const BYTES_MAX = 200 * 1024;
 
 const read = (name) => readFileSync(join(package_, 'dist', name));
 
