@@ -2,19 +2,18 @@
 //!
 //! Objects within messages are already canonical bytes (see `object`) and travel as binaries.
 //! Limits: the frame bounds the length; `decode` refuses trailing bytes and nesting deeper than `DEPTH_MAX`.
-//! The encoding follows the types, in the form of `rmp-serde` (docs/decisions/0027). Messages of neighbouring
+//! `rmp-serde` writes messages, and `decoder` reads them (docs/decisions/0027). Messages of neighbouring
 //! versions can be read, too (docs/formats/evolution.md).
 
 mod decoder;
-mod encoder;
 
 use std::fmt::{Display, Formatter};
+use std::io;
 
 use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::encoder::Encoder;
 use crate::msgpack::DecodeError;
 
 /// The bytes are not the expected message.
@@ -61,7 +60,32 @@ impl std::error::Error for CodecError {}
 /// # Panics
 /// Panics never for Shoal's own messages: writing to memory cannot fail, and every type can be encoded.
 pub fn encode_to<T: Serialize>(message: &T, out: &mut BytesMut) {
-    let Ok(()) = message.serialize(&mut Encoder(out));
+    let mut serializer = rmp_serde::Serializer::new(Appender(out));
+    message.serialize(&mut serializer).expect("every message can be written to memory");
+}
+
+/// Lets `rmp-serde` append to a buffer.
+///
+/// The library writes most values in pieces of one to eight bytes. `BufMut::writer` would check the
+/// remaining space and run a loop for each piece.
+struct Appender<'a>(&'a mut BytesMut);
+
+impl io::Write for Appender<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Encodes `message`.
@@ -133,11 +157,16 @@ mod tests {
         Map(BTreeMap<u64, (bool, i8)>),
         Inner(Box<Self>),
         Real(f64),
+        Marked(Mark),
     }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Mark;
 
     fn shape() -> impl Strategy<Value = Shape> {
         let leaf = prop_oneof![
             Just(Shape::Nothing),
+            Just(Shape::Marked(Mark)),
             any::<i64>().prop_map(Shape::Number),
             any::<(u8, u16)>().prop_map(|(a, b)| Shape::Pair(a, b)),
             prop::collection::btree_map(any::<u64>(), any::<(bool, i8)>(), 0..20).prop_map(Shape::Map),

@@ -220,7 +220,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     #[inline(always)]
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Failed> {
-        self.deserialize_unit(visitor)
+        // `rmp-serde` writes a struct without fields as an empty array.
+        let count = self.enter_array()?;
+        self.leave(count)?;
+        visitor.visit_unit()
     }
 
     #[inline(always)]
