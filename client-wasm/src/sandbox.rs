@@ -205,7 +205,6 @@ impl Sandbox {
                 };
                 Ok(ClientResponse::Changes(changes))
             }
-            #[cfg(not(target_family = "wasm"))]
             ClientRequest::Data(
                 DataRequest::Backup(_)
                 | DataRequest::Find(_)

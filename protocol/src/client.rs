@@ -229,44 +229,32 @@ pub enum ClientResponse {
     /// All valid credentials, in id order.
     Credentials(Vec<Credential>),
     /// The weights and quotas of all valid credentials, by name.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Limits(std::collections::BTreeMap<String, crate::access::TenantLimits>),
     /// The access policy, for `Policy::from_json`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Policy(String),
     /// The user and the grants of the caller.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Caller(Box<crate::access::CallerInfo>),
     /// The outcome of a conditional write.
     Decided(Outcome),
     /// The rate limit of repair that the cluster has now.
     RepairRate(RateOverride),
     /// A page of changed keys, for a backup.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     ChangedKeys(crate::backup::ChangedKeys),
     /// The indexes of a keyspace, by name.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Indexes(Vec<crate::index::IndexInfo>),
     /// All storage quotas, by scope.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Quotas(Vec<crate::quota::QuotaInfo>),
     /// The response to a request about groups.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Group(Box<crate::group::GroupResponse>),
     /// The time of a backup is stored.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     BackupRecorded,
     /// Transactions are paused or resumed on this node, and the others were told.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     PauseSent,
     /// One report on the other regions for each known member, in id order.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Regions(Vec<crate::region::RegionView>),
     /// The outcome of a transaction.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Transacted(crate::transaction::TransactionOutcome),
     /// The result of a step of a transaction. It never leaves the node, so it has no encoding.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[serde(skip)]
     Stepped(Box<crate::transaction::StepResult>),
 }

@@ -35,13 +35,10 @@ pub enum LayoutChange {
     /// writes of consistent keyspaces can be rolled back. `layout_refused` if the node knows of no such loss.
     AcceptDataLoss,
     /// Replace the settings of the area with this name. Its keyspaces move to the new regions.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     SetArea(Area),
     /// Put all nodes that have no region into this one.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     NameRegion(String),
     /// Take a region out of all areas, and let its nodes leave.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     RemoveRegion {
         /// The region.
         region: String,

@@ -104,10 +104,8 @@ pub enum Change {
         parents: Option<Box<str>>,
     },
     /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest` instead.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Group(Box<crate::group::RowChange>),
     /// A step of a transaction. Only nodes send it; clients send a `Transaction`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Step(Box<crate::transaction::TransactionStep>),
 }
 
@@ -202,7 +200,6 @@ pub enum Unmet {
     #[error("the value, or a parent of a patched field, is not an object, and this role cannot replace it")]
     NotAnObject,
     /// The rules of groups forbid the change.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("{0}")]
     Group(crate::group::GroupRefusal),
 }
@@ -298,7 +295,6 @@ impl Proposal {
     }
 
     /// Creates the proposal for a step of the transaction with this idempotency key.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[must_use]
     pub fn of_step(place: Place, idempotency_key: IdempotencyKey, step: crate::transaction::TransactionStep) -> Self {
         let write = ConditionalWrite { change: Change::Step(Box::new(step)), fence: None, idempotency_key };
@@ -306,7 +302,6 @@ impl Proposal {
     }
 
     /// Returns the step of a transaction, if this is one.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[must_use]
     pub fn step(&self) -> Option<&crate::transaction::TransactionStep> {
         if let Change::Step(step) = &self.write.as_ref()?.change { Some(&**step) } else { None }
@@ -353,16 +348,15 @@ impl Change {
             | Self::Add { .. }
             | Self::Renew { .. }
             | Self::Release { .. }
-            | Self::Refence { .. } => None,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Group(_) | Self::Step(_) => None,
+            | Self::Refence { .. }
+            | Self::Group(_)
+            | Self::Step(_) => None,
         }
     }
 
     /// Returns the bytes of the value that is written, or of a patch and its filter.
     #[must_use]
     pub fn written_bytes(&self) -> usize {
-        #[cfg(any(not(target_family = "wasm"), feature = "node"))]
         if let Self::Step(step) = self {
             return step.written_bytes();
         }
@@ -392,9 +386,7 @@ impl Change {
                 true
             }
             Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Group(change) => change.adds(),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Step(step) => {
                 matches!(step.action(), Some(crate::transaction::ActionKind::Write(change)) if change.brings_content())
             }
@@ -454,7 +446,6 @@ impl Unmet {
             Self::NotJson => "not_json",
             Self::TooLarge => "too_large",
             Self::NotAnObject => "not_an_object",
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Group(refusal) => refusal.code(),
         }
     }

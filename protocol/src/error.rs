@@ -269,11 +269,9 @@ pub enum RequestError {
         addresses: Vec<String>,
     },
     /// A request about a group was refused. The group has not changed.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("{0}")]
     Group(crate::group::GroupRefusal),
     /// The replicas that were read lack the session's previous write to this key. This attempt changed nothing.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error(
         "write {number} of this session is out of order: the last one known at this key is {last}; try again later"
     )]
@@ -284,7 +282,6 @@ pub enum RequestError {
         last: u32,
     },
     /// The session has used this number for another operation on this key. Nothing changed.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("number {number} of this session was already used for another write to this key; use the next number")]
     NumberReused {
         /// The number of the write.
@@ -292,11 +289,9 @@ pub enum RequestError {
     },
     /// Other requests kept the keys of a transaction busy until its deadline. Nothing changed. Send it again with a new
     /// idempotency key.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("other requests kept the keys of the transaction busy; try again with a new idempotency key")]
     Conflict,
     /// Another transaction has this idempotency key. Nothing changed.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[error("the idempotency key was already used for another transaction; use a new one")]
     IdempotencyKeyReused,
 }
@@ -422,15 +417,10 @@ impl RequestError {
             Self::Superseded { .. } => "superseded",
             Self::CounterChanged => "counter_changed",
             Self::IdempotencyKeyRefused { .. } => "idempotency_key_refused",
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Group(refusal) => refusal.code(),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::NumberTooEarly { .. } => "number_too_early",
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::NumberReused { .. } => "number_reused",
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Conflict => "conflict",
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::IdempotencyKeyReused => "idempotency_key_reused",
         }
     }

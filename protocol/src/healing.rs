@@ -77,7 +77,6 @@ pub struct RepairReport {
     /// Its unreadable rows that are not repaired yet.
     pub damaged_rows: u64,
     /// What it holds and has served.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[serde(default)]
     pub totals: NodeTotals,
 }

@@ -36,7 +36,6 @@ mod live;
 mod marker;
 mod marks;
 mod names;
-#[cfg(any(not(target_family = "wasm"), feature = "node"))]
 mod numbered;
 mod offline;
 mod operation;
@@ -67,7 +66,6 @@ pub use gc::Purged;
 pub use live::{Content, Live, Writer};
 pub use marker::{DocumentLifetime, MARKER_FIELD};
 pub use names::OperationKind;
-#[cfg(any(not(target_family = "wasm"), feature = "node"))]
 pub use numbered::Numbered;
 pub use offline::{OfflineWrite, bind_offline};
 pub use operation::{Operation, Path};

@@ -31,7 +31,6 @@ pub enum ClientRequest {
     /// Manage credentials.
     Access(AccessRequest),
     /// Read and write several keys of consistent keyspaces atomically. Response: `Transacted`. Browsers use the JSON API for it.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Transaction(Box<crate::transaction::Transaction>),
 }
 
@@ -60,14 +59,11 @@ pub enum DataRequest {
     #[serde(rename = "P")]
     Propose(Proposal),
     /// Read for a backup. Browsers make none.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Backup(Box<crate::backup::BackupRequest>),
     /// Read or count a page of the rows that match a query. Response: `Page`. Browsers use the JSON API for it.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Find(Box<super::Find>),
     /// Apply an operation that the node binds in this connection's session. It can be repeated at any node and counts once.
     /// Without a `quorum` it is strict. Response: `Written`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Numbered {
         /// The operation.
         operate: Box<Operate>,
@@ -75,16 +71,13 @@ pub enum DataRequest {
         number: u32,
     },
     /// Like `Propose`, for a write that its sender will not repeat. The node replaces an idempotency key that is refused.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     ProposeOnce(Proposal),
     /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole object. Only a node
     /// itself makes this request, so it has no encoding.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[serde(skip)]
     GetPart(Box<Get>, crate::object::Footprint),
     /// Carry out a `Proposal::of_step`. Response: `Stepped`, and never `Blocked`, because the node settles the intents that it
     /// meets. A plain read waits for the intent of a write here, and gets `Got`. Only a node itself makes this request.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     #[serde(skip)]
     Step(Proposal),
 }
@@ -147,7 +140,6 @@ pub enum KeyspaceRequest {
         name: KeyspaceName,
     },
     /// List or change the indexes of a keyspace. Response: `Indexes`, after the change.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Indexes {
         /// The keyspace.
         name: KeyspaceName,
@@ -195,19 +187,15 @@ pub enum ClusterRequest {
     /// has stored it.
     SetRepairRate(RateOverride),
     /// List or change storage quotas. Response: `Quotas`, after the change.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Quotas(crate::quota::QuotaRequest),
     /// Record that a backup of all keyspaces, which began at this time, is complete. Response: `BackupRecorded`, once a
     /// majority has stored it.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     RecordBackup(crate::time::WallTime),
     /// Return every node's report on the other regions. With a `RegionSync`, repeat the request until all nodes report
     /// that nothing is unsynced. Response: `Regions`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Regions(Option<crate::region::RegionSync>),
     /// Pause or resume new transactions on all reachable nodes, for a backup. Response: `PauseSent`; the other nodes do
     /// not confirm it. `Overloaded`: the last pause of a keyspace is too recent.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     PauseTransactions {
         /// Unknown keyspaces are ignored.
         keyspaces: Vec<KeyspaceName>,
@@ -229,19 +217,14 @@ pub enum AccessRequest {
         id: CredentialId,
     },
     /// Return the access policy. Response: `Policy`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Policy,
     /// Replace the access policy by this result of `Policy::to_json`. Response: `Policy`, once a majority has stored it.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     SetPolicy(String),
     /// Describe the caller to itself. Response: `Caller`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Caller,
     /// List the weights and quotas. Response: `Limits`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Limits,
     /// Change the weight or the quotas of all credentials with one name. Response: `Limits`, once a majority has stored that.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     SetLimits {
         /// The name of a valid credential.
         name: String,
@@ -249,6 +232,5 @@ pub enum AccessRequest {
         change: crate::access::LimitsChange,
     },
     /// Show or change groups, as a user or an operator. Response: `Group`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Group(Box<crate::group::GroupRequest>),
 }

@@ -107,14 +107,11 @@ pub enum ScanScope {
     /// All rows of the keyspace, in one order. Each page asks `r` replicas of every partition.
     Keyspace,
     /// A collection and those below it (`access::is_within`), in one order. Each page asks as many replicas as for `Keyspace`.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Subtree(Bytes),
     /// The rows of a subtree in one partition.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     SubtreeInPartition(Bytes, u16),
 }
 
-#[cfg(any(not(target_family = "wasm"), feature = "node"))]
 impl ScanScope {
     /// Returns the scope of one partition: the subtree of `root` in it, or else the whole keyspace.
     #[must_use]

@@ -32,7 +32,6 @@ impl ClientRequest {
             Self::Data(request) => request.written_bytes(),
             Self::Batch(items) => items.iter().map(BatchItem::written_bytes).sum(),
             Self::Keyspace(_) | Self::Cluster(_) | Self::Access(_) => 0,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Transaction(transaction) => transaction.written_bytes(),
         }
     }
@@ -48,14 +47,9 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => {
                 operate.operation.bytes_count() + operate.offline.as_ref().map_or(0, |terms| terms.removal.len())
             }
-            Self::Propose(proposal) => proposal.written_bytes(),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => operate.operation.bytes_count(),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::ProposeOnce(proposal) | Self::Step(proposal) => proposal.written_bytes(),
-            Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => 0,
+            Self::Propose(proposal) | Self::ProposeOnce(proposal) | Self::Step(proposal) => proposal.written_bytes(),
+            Self::Get(_) | Self::Scan(_) | Self::Watch(_) | Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => 0,
         }
     }
 
@@ -64,9 +58,7 @@ impl DataRequest {
     pub fn scan(&self) -> Option<&Scan> {
         match self {
             Self::Scan(scan) => Some(scan),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Find(find) => Some(&find.scan),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(request) => {
                 if let crate::backup::BackupRequest::Scan { scan, .. } = &**request {
                     Some(scan)
@@ -79,9 +71,11 @@ impl DataRequest {
             | Self::Operate(_)
             | Self::OperateOnCopy(_)
             | Self::Watch(_)
-            | Self::Propose(_) => None,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::GetPart(..) | Self::Numbered { .. } | Self::ProposeOnce(_) | Self::Step(_) => None,
+            | Self::Propose(_)
+            | Self::GetPart(..)
+            | Self::Numbered { .. }
+            | Self::ProposeOnce(_)
+            | Self::Step(_) => None,
         }
     }
 
@@ -93,13 +87,15 @@ impl DataRequest {
             Self::Write(write) => bytes_of(&write.contexts),
             Self::Operate(operate) => bytes_of(operate.context.as_slice()),
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
-            Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) | Self::ProposeOnce(_) | Self::Step(_) => 0,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => bytes_of(operate.context.as_slice()),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::GetPart(get, _) => bytes_of(get.min_ctx.as_slice()),
+            Self::Scan(_)
+            | Self::Watch(_)
+            | Self::Propose(_)
+            | Self::Backup(_)
+            | Self::Find(_)
+            | Self::ProposeOnce(_)
+            | Self::Step(_) => 0,
         }
     }
 
@@ -111,19 +107,15 @@ impl DataRequest {
                 .map_or_else(|error| error == DecodeError::TooMany, |delta| delta.is_removal() && !delta.has_marks()),
             Self::Operate(operate) => matches!(operate.operation, Operation::Delete),
             Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
-            Self::Propose(proposal) => is_plain_delete(proposal),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => matches!(operate.operation, Operation::Delete),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::ProposeOnce(proposal) => is_plain_delete(proposal),
+            Self::Propose(proposal) | Self::ProposeOnce(proposal) => is_plain_delete(proposal),
             // `Begin` has no action. The `Prepare` of the same key follows it.
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Step(proposal) => proposal.step().is_some_and(|step| {
                 matches!(step.action(), None | Some(crate::transaction::ActionKind::Write(Change::Delete { .. })))
             }),
-            Self::Get(_) | Self::Scan(_) | Self::Watch(_) => false,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => false,
+            Self::Get(_) | Self::Scan(_) | Self::Watch(_) | Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => {
+                false
+            }
         }
     }
 
@@ -136,19 +128,13 @@ impl DataRequest {
             Self::Write(write) => at(Right::Write, &write.place),
             Self::Operate(operate) => at(Right::Write, &operate.place),
             Self::OperateOnCopy(operate) => at(Right::Write, &operate.place),
-            Self::Propose(proposal) => key_of(proposal),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Numbered { operate, .. } => at(Right::Write, &operate.place),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::ProposeOnce(proposal) | Self::Step(proposal) => key_of(proposal),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Propose(proposal) | Self::ProposeOnce(proposal) | Self::Step(proposal) => key_of(proposal),
             Self::Backup(request) => {
                 Subject { right: Right::Read, keyspace: request.keyspace(), collection: None, key: None }
             }
             Self::Scan(scan) => scope_of(scan),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Find(find) => scope_of(&find.scan),
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::GetPart(get, _) => at(Right::Read, &get.place),
         }
     }
@@ -252,7 +238,6 @@ fn scope_of(scan: &Scan) -> Subject<'_> {
     let collection = match &scan.scope {
         ScanScope::Collection(collection) => Some(&collection[..]),
         ScanScope::Partition(_) | ScanScope::Keyspace => None,
-        #[cfg(any(not(target_family = "wasm"), feature = "node"))]
         ScanScope::Subtree(root) | ScanScope::SubtreeInPartition(root, _) => Some(&root[..]),
     };
     Subject { right: Right::Read, keyspace: scan.keyspace, collection, key: None }

@@ -67,7 +67,6 @@ impl Body {
     }
 
     /// Returns the content under `dots`, all counter totals of `actor`, and all counter floors.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     pub(crate) fn retold(&self, actor: Actor, dots: &Context) -> Self {
         Self {
             register: self.register.only(dots),

@@ -201,7 +201,6 @@ impl Counter {
 
     /// Returns the cell of `actor`, and the resets of all others. A live sum is left out: without its totals, it would
     /// replace the cells of a replica that has not summed them yet.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     pub(crate) fn retold(&self, actor: Actor) -> Self {
         let cells = self.iter().filter(|(by, cell)| by.summed_days().is_none() || !cell.is_live());
         Self::from_cells(cells.map(|(by, cell)| {

@@ -63,7 +63,6 @@ impl<V: Payload> DotMap<V> {
     }
 
     /// Returns the entries under these dots.
-    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     pub(crate) fn only(&self, dots: &Context) -> Self {
         self.filter(&|dot, _| dots.covers(dot))
     }
