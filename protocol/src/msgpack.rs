@@ -5,8 +5,6 @@
 //! Invariant: `Reader` never reads past its input, never allocates by an unchecked count, and refuses any
 //! longer form.
 
-use std::fmt::{Display, Formatter};
-
 use bytes::{BufMut, Bytes};
 
 /// Why the bytes are not a canonical object or context. Nothing was decoded.
@@ -29,13 +27,13 @@ pub enum DecodeError {
     #[error("expected {expected}")]
     Kind {
         /// The expected kind.
-        expected: Said,
+        expected: &'static str,
     },
     /// The value can be read, but is not in its canonical form.
     #[error("not in canonical form: {rule}")]
     NotCanonical {
         /// The rule it breaks.
-        rule: Said,
+        rule: &'static str,
     },
     /// Maps are nested too deeply.
     #[error("nested too deep")]
@@ -50,44 +48,11 @@ pub enum DecodeError {
 
 impl DecodeError {
     pub(crate) const fn expected(expected: &'static str) -> Self {
-        Self::Kind { expected: Said::new(expected) }
+        Self::Kind { expected }
     }
 
     pub(crate) const fn not_canonical(rule: &'static str) -> Self {
-        Self::NotCanonical { rule: Said::new(rule) }
-    }
-}
-
-/// Text of an error. In browsers it is empty, because the code that passes it on would make the module
-/// larger.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Said(#[cfg(not(target_family = "wasm"))] &'static str);
-
-#[cfg(not(target_family = "wasm"))]
-impl Said {
-    const fn new(text: &'static str) -> Self {
-        Self(text)
-    }
-
-    const fn text(self) -> &'static str {
-        self.0
-    }
-}
-
-#[cfg(target_family = "wasm")]
-impl Said {
-    const fn new(_: &'static str) -> Self {
-        Self()
-    }
-
-    const fn text(self) -> &'static str {
-        "another form"
-    }
-}
-
-impl Display for Said {
-    fn fmt(&self, out: &mut Formatter<'_>) -> std::fmt::Result {
-        out.write_str(self.text())
+        Self::NotCanonical { rule }
     }
 }
 
