@@ -17,10 +17,5 @@ pub mod traces;
 #[cfg(all(target_arch = "wasm32", not(feature = "testing")))]
 pub mod web;
 
-/// An allocator that makes the module 2 KB smaller than that of the standard library.
-#[cfg(target_arch = "wasm32")]
-#[global_allocator]
-static ALLOCATOR: talc::wasm::WasmDynamicTalc = talc::wasm::new_wasm_dynamic_allocator();
-
 #[cfg(test)]
 mod tests;
