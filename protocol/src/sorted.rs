@@ -290,7 +290,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         let kept = if at == RUN_MAX && number == self.more().len() { RUN_MAX } else { RUN_MAX / 2 };
         let run = self.run_mut(number);
         let rest = run.split_off(kept);
-        shrink(run);
+        run.shrink_to_fit();
         step(self.more().len() - number);
         self.more_mut().insert(number, rest);
         if at < kept { (number, at) } else { (number + 1, at - kept) }
@@ -439,13 +439,6 @@ impl<K: Debug, V: Debug> Debug for SortedMap<K, V> {
 /// Shrinks a run that has lost most of its entries. The weight of an object counts only entries.
 fn free_spare_capacity<T>(run: &mut Vec<T>) {
     if run.capacity() > CAPACITY_PER_ENTRY_MAX * run.len().max(1) {
-        shrink(run);
-    }
-}
-
-/// Frees the spare capacity of a run. Browsers keep it: they have no memory budget, and the code is repeated for each type.
-fn shrink<T>(run: &mut Vec<T>) {
-    if cfg!(not(target_arch = "wasm32")) {
         run.shrink_to_fit();
     }
 }

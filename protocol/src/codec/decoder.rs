@@ -12,8 +12,8 @@
 use std::fmt::{Display, Formatter};
 
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, Expected, IntoDeserializer, MapAccess, SeqAccess,
-    Unexpected, VariantAccess, Visitor, value::StrDeserializer,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer, MapAccess, SeqAccess,
+    VariantAccess, Visitor, value::StrDeserializer,
 };
 
 use super::{CodecError, DEPTH_MAX, Why};
@@ -142,25 +142,9 @@ impl Display for Failed {
 
 impl std::error::Error for Failed {}
 
-// Messages are not kept, because the code that formats them would make the browser's module larger.
+// Messages are not kept, because `Failed` has no space for them.
 impl Error for Failed {
     fn custom<T: Display>(_: T) -> Self {
-        Self
-    }
-
-    fn invalid_type(_: Unexpected<'_>, _: &dyn Expected) -> Self {
-        Self
-    }
-
-    fn invalid_value(_: Unexpected<'_>, _: &dyn Expected) -> Self {
-        Self
-    }
-
-    fn invalid_length(_: usize, _: &dyn Expected) -> Self {
-        Self
-    }
-
-    fn unknown_variant(_: &str, _: &'static [&'static str]) -> Self {
         Self
     }
 }
@@ -218,7 +202,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor.visit_unit()
     }
 
-    #[inline(always)]
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Failed> {
         // `rmp-serde` writes a struct without fields as an empty array.
         let count = self.enter_array()?;
@@ -226,7 +209,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor.visit_unit()
     }
 
-    #[inline(always)]
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Failed> {
         visitor.visit_newtype_struct(self)
     }
@@ -239,7 +221,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.items(visitor)
     }
 
-    #[inline(always)]
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -249,7 +230,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.items(visitor)
     }
 
-    #[inline(always)]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -269,7 +249,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         Ok(value)
     }
 
-    #[inline(always)]
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -383,7 +362,6 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         self.decoder.items(visitor)
     }
 
-    #[inline(always)]
     fn struct_variant<V: Visitor<'de>>(mut self, _: &'static [&'static str], visitor: V) -> Result<V::Value, Failed> {
         self.holds()?;
         self.decoder.fields(visitor)

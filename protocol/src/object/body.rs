@@ -283,13 +283,13 @@ impl DotStore for Body {
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
         let Self { register, flag, set, marks, counter: _, map } = self;
-        stepwise(register.dots().chain(flag.dots()).chain(set.dots()).chain(marks.dots()).chain(map.dots()))
+        register.dots().chain(flag.dots()).chain(set.dots()).chain(marks.dots()).chain(map.dots())
     }
 
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
         let Self { register, flag, set, marks, counter: _, map } = self;
         let own = register.between(first, last).chain(flag.between(first, last));
-        stepwise(own.chain(set.between(first, last)).chain(marks.between(first, last)).chain(map.between(first, last)))
+        own.chain(set.between(first, last)).chain(marks.between(first, last)).chain(map.between(first, last))
     }
 
     fn live_cells(&self) -> usize {
@@ -331,16 +331,6 @@ impl DotStore for Body {
                 + usize::from(!self.marks.is_empty())
                 + usize::from(!self.map.is_empty()))
     }
-}
-
-/// Hides all methods of a chain but `next` from browsers. Each loop over it would otherwise be compiled once for each link.
-fn stepwise(dots: impl Iterator<Item = Dot>) -> impl Iterator<Item = Dot> {
-    #[cfg(target_arch = "wasm32")]
-    let dots = {
-        let mut dots = dots;
-        std::iter::from_fn(move || dots.next())
-    };
-    dots
 }
 
 /// Bytes of a set or a map without its entries: its lists, and the allocations that they begin with.
