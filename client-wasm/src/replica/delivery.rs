@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
-use rand_pcg::Pcg32;
 use shoal_client::retry::backoff;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::sorted::SortedSet;
@@ -33,8 +33,8 @@ pub(super) struct Delivery {
     /// Those of them that are ready, and have let the others pass.
     passed: SortedSet<EntryId>,
     last_request: u64,
-    /// Draws the length of pauses only. ChaCha would add 6 KB to the code that browsers load.
-    rng: Pcg32,
+    /// Draws the length of pauses only.
+    rng: ChaCha8Rng,
 }
 
 /// Failed attempts to send one entry.
@@ -62,7 +62,7 @@ impl Delivery {
             stalled: SortedSet::new(),
             passed: SortedSet::new(),
             last_request: 0,
-            rng: Pcg32::seed_from_u64(seed),
+            rng: ChaCha8Rng::seed_from_u64(seed),
         }
     }
 
