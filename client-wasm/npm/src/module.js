@@ -5,7 +5,7 @@ import { initSync } from './engine.js';
 let loading;
 
 export async function load(wasm = new URL('engine_bg.wasm', import.meta.url)) {
-  loading ??= compiled(wasm).then(initSync);
+  loading ??= compiled(wasm).then((module) => initSync({ module }));
   await loading.catch((error) => {
     loading = undefined;
     throw error;
