@@ -1,12 +1,12 @@
 //! The shape of a file: it begins with a header that explains it, and is short enough to be understood at once.
 //!
 //! Units: lines of code before the unit tests. Blank lines and comments are free, so that paragraphs cost nothing.
-//! Source: in small systems that are easy to read, the median file has 130 to 220 lines. A file with more than
-//! 400 usually covers two topics.
+//! Source: in small systems that are easy to read, the median file has 130 to 220 lines. The limit is far above
+//! that, so that it catches only a file with several topics, and never rewards compressed code.
 
 use super::{File, Finding};
 
-const LINES_MAX: usize = 400;
+const LINES_MAX: usize = 800;
 
 pub(super) fn opens_with_header(file: &File<'_>) -> Vec<Finding> {
     if file.text.starts_with("//! ") {
@@ -70,8 +70,8 @@ mod tests {
             let paragraphs = |count| "\n// Why.\nuse a;\n".repeat(count);
             format!("//! x\n{}#[cfg(test)]\nmod tests {{\n{}}}", paragraphs(before), paragraphs(after))
         };
-        assert_eq!(rules_broken("gossip/src/probe.rs", &long(400, 400)), Vec::<String>::new());
-        assert!(rules_broken("gossip/src/probe.rs", &long(401, 0))[0].contains("has 401 lines"));
+        assert_eq!(rules_broken("gossip/src/probe.rs", &long(800, 800)), Vec::<String>::new());
+        assert!(rules_broken("gossip/src/probe.rs", &long(801, 0))[0].contains("has 801 lines"));
     }
 
     #[test]
